@@ -21,6 +21,7 @@ from paxos.log.entries import Commands
 from paxos.objects import Counter, Dict, Queue, Set
 from paxos.objects._machine.machine import Objects
 from paxos.objects._node.combined import with_objects
+from paxos.objects._values.stored_coder import StoredCoder
 from paxos.proof.rules.table import RULES
 from paxos.state_machine import StateMachine, TypedStateMachine, command
 from paxos.state_machine._calls.sessions import (
@@ -34,7 +35,6 @@ from paxos.state_machine._calls.sessions import (
 from paxos.state_machine._classes.application import name_of
 from paxos.state_machine._classes.key_values import KeyValues
 from paxos.state_machine._replica.replica import Replica
-from paxos.state_machine._types.serializers import Coder
 
 SOURCE = Path(paxos.__file__).parent
 
@@ -252,7 +252,7 @@ class Order:
     ],
 )
 def test_a_type_keeps_the_description_that_is_stored_with_an_object(annotation, kind):
-    assert Coder(annotation).kind == kind
+    assert StoredCoder(annotation).kind == kind
 
 
 def test_containers_keep_the_names_that_are_stored_with_an_object():

@@ -17,8 +17,8 @@ from msgspec import Meta, Struct, defstruct
 from objects.local import on_local_nodes
 from paxos import MisuseError
 from paxos.objects import Changed, CommandError, DecodeError, Dict, Queue, Set
+from paxos.objects._values.stored_coder import StoredCoder
 from paxos.objects._values.unknown_fields import UnknownFields
-from paxos.state_machine._types.serializers import Coder
 from paxos.testing import AsyncLocalCluster, LocalCluster, run_in_virtual_time
 
 
@@ -198,7 +198,7 @@ def test_each_write_keeps_an_added_field_of_each_record_in_each_place(record):
 
 def rewritten(declare, stored, change, classes=(Old, New)):
     """Let old code change a value of new code, and return what new code then reads."""
-    old, new = (Coder(declare(cls)) for cls in classes)
+    old, new = (StoredCoder(declare(cls)) for cls in classes)
     data = new.encode(stored)
     value = old.decode(data)
     unknown = UnknownFields()
@@ -555,23 +555,23 @@ class Size(NamedTuple):
     ],
 )
 def test_a_value_declared_as_any_comes_back_in_its_plain_form(given, stored):
-    coder = Coder(dict[str, Any])
+    coder = StoredCoder(dict[str, Any])
     assert coder.decode(coder.encode({"args": given})) == {"args": stored}
 
 
 def test_an_any_field_does_not_prevent_the_conversion_of_others():
-    coder = Coder(tuple[tuple[int, ...], Any])
+    coder = StoredCoder(tuple[tuple[int, ...], Any])
     assert coder.decode(coder.encode([[1], None])) == ((1,), None)
 
 
 def test_a_value_declared_as_any_is_refused_if_keys_would_collide():
     with pytest.raises(MisuseError, match="would be read back as"):
-        Coder(Any).encode({UUID(int=0): 1, str(UUID(int=0)): 2})
+        StoredCoder(Any).encode({UUID(int=0): 1, str(UUID(int=0)): 2})
 
 
 def test_old_code_cannot_decode_a_named_tuple_with_an_added_field():
     with pytest.raises(MisuseError, match="written with a different definition"):
-        Coder(Size).decode(msgspec.msgpack.encode((1, 2)))
+        StoredCoder(Size).decode(msgspec.msgpack.encode((1, 2)))
 
 
 @on_local_nodes

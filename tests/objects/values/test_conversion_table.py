@@ -35,7 +35,7 @@ from objects.samples import (
 )
 from objects.shared_node import node, shared_node
 from paxos import MisuseError
-from paxos.state_machine._types.serializers import Coder
+from paxos.objects._values.stored_coder import StoredCoder
 from releases import ROOT
 
 __all__ = ["node", "shared_node"]
@@ -103,8 +103,9 @@ PLAIN_FORMS = [
 
 ROWS = {
     "a timezone-aware datetime": [
-        (datetime, NOON.astimezone(TOKYO), NOON),
-        (datetime, subclass(datetime)(2030, 1, 2, 21, tzinfo=TOKYO), NOON),
+        (datetime, NOON.astimezone(ZoneInfo("Asia/Tokyo")), NOON.astimezone(TOKYO)),
+        (datetime, subclass(datetime)(2030, 1, 2, 21, tzinfo=TOKYO), NOON.astimezone(TOKYO)),
+        (Any, NOON.astimezone(TOKYO), NOON),
     ],
     "a `time` with a `ZoneInfo`": [(time, time(9, tzinfo=ZoneInfo("Asia/Tokyo")), time(9))],
     "a dict": [(dict[str, int], {"b": 1, "a": 2}, {"a": 2, "b": 1})],
@@ -191,7 +192,7 @@ def test_a_row_also_applies_within_a_container(row, container):
     for declared, written, expected in ROWS[row]:
         outer_type, outer = wrap(declared, written)
         _, expected_outer = wrap(declared, expected)
-        coder = Coder(outer_type)
+        coder = StoredCoder(outer_type)
         assert is_same(expected_outer, coder.decode(coder.encode(outer))), written
 
 
@@ -199,7 +200,7 @@ def test_a_row_also_applies_within_a_container(row, container):
 def test_a_subclass_is_also_converted_within_a_model():
     for declared, written, expected in ROWS["a `bytearray`, or a subclass of a built-in type"]:
         model, box = CONTAINERS["model"](declared, written)
-        coder = Coder(model)
+        coder = StoredCoder(model)
         assert is_same(expected, coder.decode(coder.encode(box)).the_field), written
 
 
@@ -248,4 +249,4 @@ class Distinct(str):
 )
 def test_a_conversion_that_no_row_allows_is_refused(declared, value):
     with pytest.raises(MisuseError):
-        Coder(declared).encode(value)
+        StoredCoder(declared).encode(value)

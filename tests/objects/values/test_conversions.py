@@ -12,7 +12,7 @@ import pytest
 from pydantic import BaseModel, create_model
 
 from paxos import MisuseError
-from paxos.state_machine._types.serializers import Coder
+from paxos.objects._values.stored_coder import StoredCoder
 
 Size = StrEnum("Size", ["SMALL"])
 ApiSize = StrEnum("ApiSize", ["SMALL"])
@@ -63,7 +63,7 @@ class Indifferent:  # noqa: PLW1641 - it is never hashed
 
 
 def stored(annotation, value):
-    coder = Coder(annotation)
+    coder = StoredCoder(annotation)
     return coder.decode(coder.encode(value))
 
 
@@ -138,4 +138,4 @@ class SelfReferring:
 @pytest.mark.parametrize("cls", [SelfReferring, make_dataclass("Early", [("field", "Undefined")])])
 def test_a_class_that_msgspec_cannot_inspect_is_refused_with_the_reason(cls):
     with pytest.raises(MisuseError, match=r"objects cannot hold .*(takes_self|Undefined)"):
-        Coder(cls)
+        StoredCoder(cls)

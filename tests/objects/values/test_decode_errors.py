@@ -9,9 +9,9 @@ from objects.local import in_virtual_time
 from paxos import MisuseError
 from paxos.objects import DecodeError
 from paxos.objects._values.decoding import decode_item, decode_key, decode_value, readable, report
-from paxos.state_machine._types.serializers import Coder
+from paxos.objects._values.stored_coder import StoredCoder
 
-INTEGERS = Coder(int)
+INTEGERS = StoredCoder(int)
 TEA = msgpack.encode("tea")
 REASON = "cannot decode a int written with a different definition: Expected `int`, got `str`"
 
@@ -45,7 +45,7 @@ def test_a_key_that_has_no_plain_form_is_reported_as_bytes(data):
 
 
 def test_an_unhashable_key_is_refused_only_where_it_is_hashed():
-    lists, data = Coder(list[int]), msgpack.encode([1])
+    lists, data = StoredCoder(list[int]), msgpack.encode([1])
     assert decode_key("stock", lists, data) == [1]
     with pytest.raises(
         DecodeError, match=r"\[1\]: this list cannot be a dict key .*unhashable.*frozen"

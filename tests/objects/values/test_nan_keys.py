@@ -3,11 +3,11 @@
 from itertools import product
 
 from objects.drawn_types import is_same
-from paxos.state_machine._types.serializers import Coder
+from paxos.objects._values.stored_coder import StoredCoder
 
 
 def test_each_nan_key_keeps_its_own_value() -> None:
-    coder = Coder(dict[float, list[int]])
+    coder = StoredCoder(dict[float, list[int]])
     for keys in product(["nan", "-nan", "0", "1"], repeat=4):
         value = {float(key): [place] for place, key in enumerate(keys)}
         assert is_same(value, coder.decode(coder.encode(value))), value

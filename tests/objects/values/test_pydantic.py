@@ -31,8 +31,8 @@ from pydantic import (
 
 from objects.samples import SAMPLES
 from paxos.blocking import DecodeError, MisuseError
+from paxos.objects._values.stored_coder import StoredCoder
 from paxos.objects._values.unknown_fields import UnknownFields
-from paxos.state_machine._types.serializers import Coder
 from paxos.testing import AsyncLocalCluster, LocalCluster, run_in_virtual_time
 
 T = TypeVar("T")
@@ -86,7 +86,7 @@ FIELDS = [
 def test_a_model_round_trips(annotation: Any, value: object, strict: bool) -> None:
     model = create_model("Box", __config__=ConfigDict(strict=strict), field=annotation)
     box = model.model_validate({"field": value}, by_name=True)
-    coder = Coder(list[model | None])
+    coder = StoredCoder(list[model | None])
     assert coder.kind == "list[Box | None]"
     assert coder.decode(coder.encode([box, None])) == [box, None]
 
@@ -99,7 +99,7 @@ def test_a_computed_field_is_not_stored() -> None:
         def area(self) -> int:
             return self.side**2
 
-    assert Coder(Square).encode(Square(side=2)) == b"\x81\xa4side\x02"
+    assert StoredCoder(Square).encode(Square(side=2)) == b"\x81\xa4side\x02"
 
 
 def test_a_field_is_stored_by_its_name_whatever_its_alias() -> None:
@@ -107,19 +107,21 @@ def test_a_field_is_stored_by_its_name_whatever_its_alias() -> None:
         start: int = Field(alias="end")
         end: int = Field(alias="start")
 
-    coder, span = Coder(Span), Span.model_validate({"end": 1, "start": 2})
-    assert Coder(Any).decode(coder.encode(span)) == {"start": 1, "end": 2}
+    coder, span = StoredCoder(Span), Span.model_validate({"end": 1, "start": 2})
+    assert StoredCoder(Any).decode(coder.encode(span)) == {"start": 1, "end": 2}
     assert coder.decode(coder.encode(span)) == span
 
 
 def test_a_value_that_only_pydantic_can_encode_does_not_change_its_neighbors() -> None:
     files = create_model("Files", field=list[frozenset[tuple[Path, bytes]]])
     value = files(field=[{(Path("/a"), b"\xff")}])
-    assert Coder(Any).decode(Coder(files).encode(value)) == {"field": [[["/a", b"\xff"]]]}
+    assert StoredCoder(Any).decode(StoredCoder(files).encode(value)) == {
+        "field": [[["/a", b"\xff"]]]
+    }
 
 
 def test_equal_models_are_one_key() -> None:
-    coder = Coder(Point)
+    coder = StoredCoder(Point)
     first, second = (coder.encode(Point(x=x), is_key=True) for x in (0.0, -0.0))
     assert coder.canonical(first) == coder.canonical(second)
 
@@ -131,7 +133,7 @@ ONLY_IN_MODELS = (deque[int], PurePosixPath, IPv4Address, HttpUrl)
 def test_none_is_a_key_of_any_optional_type(declared: Any) -> None:
     if declared == Literal["on", 3] and msgspec.__version__.startswith("0.21."):
         pytest.skip("this version of msgspec cannot inspect a Literal of mixed types")
-    coder = Coder(declared | None)
+    coder = StoredCoder(declared | None)
     assert coder.decode(coder.encode(None, is_key=True)) is None
 
 
@@ -140,15 +142,15 @@ def test_a_value_that_cannot_be_encoded_is_refused_with_the_reason() -> None:
         field: Exception
 
     with pytest.raises(MisuseError, match="objects of type complex is unsupported"):
-        Coder(Point).encode(1j)
+        StoredCoder(Point).encode(1j)
     with pytest.raises(MisuseError, match=r"Unable to serialize .*ValueError"):
-        Coder(Opaque).encode(Opaque(field=ValueError()))
+        StoredCoder(Opaque).encode(Opaque(field=ValueError()))
 
 
 def test_a_model_that_pydantic_cannot_use_is_refused() -> None:
     for model in (BaseModel, create_model("Early", field="NotYetDefined")):
         with pytest.raises(MisuseError, match=r"instantiated directly|not fully defined"):
-            Coder(model).encode({"field": 1})
+            StoredCoder(model).encode({"field": 1})
 
 
 def test_a_value_that_would_not_round_trip_is_refused() -> None:
@@ -172,7 +174,7 @@ def test_a_value_that_would_not_round_trip_is_refused() -> None:
         (hidden, hidden(field=1)),
     ]:
         with pytest.raises(MisuseError, match=r"would be read back as|expected"):
-            Coder(model).encode(value)
+            StoredCoder(model).encode(value)
 
 
 def test_a_model_replaces_a_dataclass_of_its_stored_name() -> None:
@@ -181,8 +183,8 @@ def test_a_model_replaces_a_dataclass_of_its_stored_name() -> None:
         x: float
 
     old = dataclasses.make_dataclass("Point", [("x", float)])
-    assert Coder(Place).kind == Coder(old).kind
-    assert Coder(Place).decode(Coder(old).encode(old(1.5))) == Place(x=1.5)
+    assert StoredCoder(Place).kind == StoredCoder(old).kind
+    assert StoredCoder(Place).decode(StoredCoder(old).encode(old(1.5))) == Place(x=1.5)
 
 
 @pytest.mark.long
@@ -234,7 +236,7 @@ PLACES = {
 def test_old_code_keeps_the_fields_that_it_does_not_know(place: str) -> None:
     new_type, wrap, unwrap_new = PLACES[place](New)
     old_type, _, unwrap_old = PLACES[place](Old)
-    new, old, unknown = Coder(new_type), Coder(old_type), UnknownFields()
+    new, old, unknown = StoredCoder(new_type), StoredCoder(old_type), UnknownFields()
     data = new.encode(wrap(New(cents=1, is_blocked=True)))
     value = old.decode(data)
     unknown.read("accounts", b"key", old, data, value)
@@ -245,8 +247,8 @@ def test_old_code_keeps_the_fields_that_it_does_not_know(place: str) -> None:
 
 
 def test_a_changed_copy_of_a_model_in_a_list_is_refused() -> None:
-    old, changed = Coder(list[Old]), [Old(cents=2)]
-    found, unknown = Coder(list[New]).encode([New(cents=1)]), UnknownFields()
+    old, changed = StoredCoder(list[Old]), [Old(cents=2)]
+    found, unknown = StoredCoder(list[New]).encode([New(cents=1)]), UnknownFields()
     unknown.swap("teams", b"red", old, found, old.encode(changed), changed)
     with pytest.raises(MisuseError, match=r"class Account .* does not know \(is_blocked\)"):
         unknown.check()
@@ -263,7 +265,11 @@ def test_a_write_that_would_lose_a_field_is_refused(paxos_cluster: LocalCluster)
 
 def test_a_change_of_an_extra_field_survives_the_merge() -> None:
     loose = create_model("Loose", __config__=ConfigDict(extra="allow"))
-    new, old, unknown = Coder(tuple[New, loose]), Coder(tuple[Old, loose]), UnknownFields()
+    new, old, unknown = (
+        StoredCoder(tuple[New, loose]),
+        StoredCoder(tuple[Old, loose]),
+        UnknownFields(),
+    )
     data = new.encode((New(cents=1), loose(note="a")))
     value = old.decode(data)
     unknown.read("pairs", b"key", old, data, value)
@@ -306,7 +312,7 @@ class Holder(Generic[T]):
 def test_a_refusal_has_the_path_and_a_remedy(annotation, value, text):
     model, wrap, _ = in_field(annotation)
     with pytest.raises(MisuseError, match=text):
-        Coder(model).encode(wrap(value))
+        StoredCoder(model).encode(wrap(value))
 
 
 @pytest.mark.parametrize(
@@ -322,7 +328,7 @@ def test_a_refusal_has_the_path_and_a_remedy(annotation, value, text):
 )
 def test_a_refusal_shows_no_secret(annotation, value):
     with pytest.raises(MisuseError) as caught:
-        Coder(annotation).encode(value)
+        StoredCoder(annotation).encode(value)
     assert "hunter2" not in "".join(format_exception(caught.value))
 
 
@@ -350,18 +356,18 @@ def test_a_secret_is_stored_if_its_serializer_reveals_it(is_declared):
             return pin.get_secret_value()
 
     login = Revealed(user="a", pin="b")
-    data = Coder(Revealed if is_declared else Any).encode(login)
-    assert Coder(Revealed).decode(data) == login
+    data = StoredCoder(Revealed if is_declared else Any).encode(login)
+    assert StoredCoder(Revealed).decode(data) == login
 
 
 def test_a_dict_is_parsed_as_the_declared_model():
     model = create_model("Hook", url=HttpUrl, tries=int, color=Color, wait=timedelta)
     given = {"url": "https://example.com", "tries": "3", "color": "red", "wait": 5}
-    assert Coder(model).decode(Coder(model).encode(given)) == model(**given)
+    assert StoredCoder(model).decode(StoredCoder(model).encode(given)) == model(**given)
 
 
 def test_a_generic_model_is_accepted_without_its_parameters():
-    coder = Coder(Page[int])
+    coder = StoredCoder(Page[int])
     assert coder.decode(coder.encode(Page(items=[1]))) == Page[int](items=[1])
 
 
@@ -385,13 +391,13 @@ def test_a_subclass_may_override_and_add_methods():
 
     value = Custom(Size=2)
     assert value.double == 4
-    assert Coder(Custom).decode(Coder(Custom).encode(value)) == value
+    assert StoredCoder(Custom).decode(StoredCoder(Custom).encode(value)) == value
 
 
 def test_an_old_pydantic_is_named(monkeypatch):
     monkeypatch.setattr(pydantic, "VERSION", "2.9.2")
     with pytest.raises(MisuseError, match=r"Pydantic 2\.11 or later, but 2\.9\.2 is installed"):
-        Coder(Holder[Point])
+        StoredCoder(Holder[Point])
 
 
 @pytest.mark.long
@@ -405,7 +411,7 @@ def test_a_sqlmodel_round_trips(table):
 
     name = Product.model_fields["price"].validation_alias or "price"  # older ones ignore the alias
     products = [Product(**{name: Decimal("3.50")})]
-    coder = Coder(list[Product])
+    coder = StoredCoder(list[Product])
     assert coder.decode(coder.encode(products)) == products
 
 
@@ -416,7 +422,7 @@ def test_a_sqlmodel_row_is_stored_only_while_it_is_loaded():
     class Row(sqlmodel.SQLModel, table=True):
         id: int | None = sqlmodel.Field(default=None, primary_key=True)
 
-    coder = Coder(Row)
+    coder = StoredCoder(Row)
     engine = sqlmodel.create_engine("sqlite://")
     Row.__table__.create(engine)
     with sqlmodel.Session(engine) as session:

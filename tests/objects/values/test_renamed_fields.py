@@ -92,7 +92,17 @@ def stored(record, place, name, kind):
     return coder, value, coder.encode(value)
 
 
-@pytest.mark.parametrize(("record", "place"), CASES)
+OMITTING = ["omit_defaults", "TypedDict"]
+
+
+@pytest.mark.parametrize("record", OMITTING)
+def test_a_key_that_a_writer_may_omit_is_not_taken_for_a_rename(record):
+    _, _, data = stored(record, "value", "cents", int)
+    coder, _, _ = stored(record, "value", "balance", int)
+    assert coder.decode(data) == coder.codec.annotation(owner="ann")
+
+
+@pytest.mark.parametrize(("record", "place"), [it for it in CASES if it[0] not in OMITTING])
 def test_an_undeclared_rename_is_an_error_that_shows_what_to_write(record, place):
     _, _, data = stored(record, place, "cents", int)
     coder, _, _ = stored(record, place, "balance", int)

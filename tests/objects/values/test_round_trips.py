@@ -15,7 +15,7 @@ from cli.test_objects import cluster, node, paxos
 from objects.drawn_types import ONLY_IN_MODELS, SCALARS, is_same, writes
 from paxos import MisuseError
 from paxos.objects._machine.machine import Objects
-from paxos.state_machine._types.serializers import Coder
+from paxos.objects._values.stored_coder import StoredCoder
 
 __all__ = ["cluster", "node", "paxos"]
 
@@ -30,11 +30,11 @@ pytestmark = pytest.mark.long
 def test_a_value_is_refused_exactly_if_it_would_change(write):
     annotation, value, expected = write
     try:
-        coder = Coder(annotation)
+        coder = StoredCoder(annotation)
         unchecked = coder.decode(coder.encode(value, to_store=False))
     except MisuseError:
         with pytest.raises(MisuseError):
-            Coder(annotation).encode(value)
+            StoredCoder(annotation).encode(value)
         return
     if is_same(expected, unchecked):
         assert is_same(expected, coder.decode(coder.encode(value)))
@@ -49,7 +49,7 @@ def test_no_member_of_a_union_comes_back_as_another():
     ]
     for (first, one), (second, other) in permutations(members, 2):
         model = create_model("Box", field=first | second)
-        coder = Coder(model)
+        coder = StoredCoder(model)
         for box in (model.model_construct(field=one), model.model_construct(field=other)):
             with suppress(MisuseError):
                 assert is_same(box, coder.decode(coder.encode(box))), (first, second)
@@ -85,7 +85,7 @@ def test_a_stored_value_is_the_same_on_every_path(cluster, paxos, tmp_path):
         for _ in range(2):
             with cluster.queue[annotation](f"queue-{name}").take() as item:  # it may be None
                 found.append(item)
-        found += map(Coder(annotation).decode, restored.objects[name].entries.values())
+        found += map(StoredCoder(annotation).decode, restored.objects[name].entries.values())
         assert is_same([expected] * 6, found), annotation
 
 
@@ -101,4 +101,4 @@ def restored_from_a_snapshot(cluster):
 def test_an_excluded_value_that_equals_everything_is_refused():
     model = create_model("Model", field=(Any, Field(default=None, exclude=True)))
     with pytest.raises(MisuseError, match="would be read back as"):
-        Coder(model).encode(model(field=ANY))
+        StoredCoder(model).encode(model(field=ANY))

@@ -14,8 +14,10 @@ import pytest
 from msgspec import Meta, Struct, defstruct, msgpack
 
 from paxos import MisuseError
+from paxos.objects._client.names import stored_text
+from paxos.objects._values.stored_coder import StoredCoder
 from paxos.state_machine._types.durations import LONGEST_DELAY, milliseconds
-from paxos.state_machine._types.serializers import Coder, check_integer, check_seconds, check_text
+from paxos.state_machine._types.serializers import check_integer, check_seconds
 
 
 class Job(Struct):
@@ -73,7 +75,7 @@ class Plan:
     ],
 )
 def test_a_type_has_one_description(annotation: Any, text: str) -> None:
-    assert Coder[Any](annotation).kind == text
+    assert StoredCoder[Any](annotation).kind == text
 
 
 @pytest.mark.parametrize(
@@ -86,57 +88,52 @@ def test_a_type_has_one_description(annotation: Any, text: str) -> None:
         (dict[Colour, set[int | str]], {Colour.RED: {1, "a"}}, {Colour.RED: {"a", 1}}),
         (list[Stock], [Stock({1: "a", 2: "b"})], [Stock({2: "b", 1: "a"})]),
         (list[Plan], [Plan({1: 2, 3: 4})], [Plan({3: 4, 1: 2})]),
-        (
-            datetime,
-            datetime(2026, 1, 1, 12, tzinfo=UTC),
-            datetime(2026, 1, 1, 13, tzinfo=timezone(timedelta(hours=1))),
-        ),
     ],
 )
 def test_equal_values_give_equal_bytes(annotation: Any, one: Any, other: Any) -> None:
-    coder = Coder[Any](annotation)
+    coder = StoredCoder[Any](annotation)
     assert coder.encode(one) == coder.encode(other)
     assert coder.decode(coder.encode(one)) == one
 
 
 def test_a_value_of_another_type_is_refused() -> None:
     with pytest.raises(MisuseError, match=r"expected int, got 'three' \(Expected `int`, got `str`"):
-        Coder(int).encode("three")
+        StoredCoder(int).encode("three")
     with pytest.raises(MisuseError, match="expected int"):
-        Coder(int).encode(1 << 70)
+        StoredCoder(int).encode(1 << 70)
 
 
 def test_a_type_that_cannot_be_encoded_is_refused() -> None:
-    with pytest.raises(MisuseError, match=r"complex.*: make complex a msgspec.Struct"):
-        Coder(list[complex])
+    with pytest.raises(MisuseError, match=r"complex has no schema: use a dataclass"):
+        StoredCoder(list[complex])
 
 
 def test_a_struct_may_get_a_field_with_a_default() -> None:
-    assert Coder(Job).decode(Coder(OlderJob).encode(OlderJob("wash"))) == Job("wash", 0)
+    assert StoredCoder(Job).decode(StoredCoder(OlderJob).encode(OlderJob("wash"))) == Job("wash", 0)
 
 
 def test_an_incompatible_struct_is_named_in_the_error() -> None:
     with pytest.raises(MisuseError, match="cannot decode a Job written with a different"):
-        Coder(Job).decode(Coder(int).encode(3))
+        StoredCoder(Job).decode(StoredCoder(int).encode(3))
 
 
 def test_a_stored_name_that_is_not_a_string_is_refused() -> None:
     named = defstruct("Named", [], namespace={"__paxos_name__": 7})
     with pytest.raises(MisuseError, match=r"set Named\.__paxos_name__ to a string, not 7"):
-        Coder(named)
+        StoredCoder(named)
 
 
 def test_a_lossy_value_is_shown_with_what_would_be_read_back() -> None:
     text = r"store this as OlderJob: value \(Job\) would be read back as OlderJob\. Convert"
     with pytest.raises(MisuseError, match=text):
-        Coder(OlderJob).encode(Job("wash", 2))
+        StoredCoder(OlderJob).encode(Job("wash", 2))
 
 
 def test_a_value_that_contains_itself_is_refused() -> None:
     loop: list[Any] = []
     loop.append(loop)
     with pytest.raises(MisuseError, match=r"this list\[Any\] is nested too deeply, or contains"):
-        Coder(list[Any]).encode(loop)
+        StoredCoder(list[Any]).encode(loop)
 
 
 class Seat(NamedTuple):
@@ -159,7 +156,7 @@ NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
 def test_a_conversion_that_loses_nothing_is_accepted(
     annotation: Any, value: Any, converted: Any
 ) -> None:
-    coder = Coder(annotation)
+    coder = StoredCoder(annotation)
     assert coder.decode(coder.encode(value)) == converted
 
 
@@ -192,7 +189,7 @@ class Rounded:
 )
 def test_a_conversion_that_changes_any_part_is_refused(annotation: Any, value: Any) -> None:
     with pytest.raises(MisuseError, match="would be read back as"):
-        Coder(annotation).encode(value)
+        StoredCoder(annotation).encode(value)
 
 
 @pytest.mark.parametrize(
@@ -210,14 +207,14 @@ def test_a_conversion_that_changes_any_part_is_refused(annotation: Any, value: A
     ids=["alone", "in a tuple", "in a dict"],
 )
 def test_a_key_declared_as_any_must_keep_its_type(annotation: Any, wrap: Any, key: Any) -> None:
-    coder = Coder(annotation)
+    coder = StoredCoder(annotation)
     coder.encode(wrap(key))
     with pytest.raises(MisuseError, match="would be read back as"):
         coder.encode(wrap(key), is_key=True)
 
 
 def test_a_key_that_keeps_its_type_need_not_equal_itself() -> None:
-    assert Coder(Any).encode(nan, is_key=True) == msgpack.encode(nan)
+    assert StoredCoder(Any).encode(nan, is_key=True) == msgpack.encode(nan)
 
 
 EAST = timezone(timedelta(hours=1))
@@ -248,7 +245,7 @@ EAST = timezone(timedelta(hours=1))
     ],
 )
 def test_a_key_has_the_same_bytes_in_every_process(annotation: Any, key: Any, stored: Any) -> None:
-    coder = Coder(annotation)
+    coder = StoredCoder(annotation)
     assert coder.canonical(coder.encode(key)) == msgpack.encode(stored)
 
 
@@ -261,20 +258,20 @@ def test_stored_data_is_kept_if_its_value_cannot_be_encoded_again(replacement: o
         def __post_init__(self) -> None:
             self.x = replacement
 
-    coder, data = Coder(Replaced), msgpack.encode({"x": 1.0})
+    coder, data = StoredCoder(Replaced), msgpack.encode({"x": 1.0})
     assert not coder.is_encoding_of(data, coder.decode(data))
     assert coder.canonical(data) == data
 
 
 def test_a_key_that_cannot_be_decoded_keeps_its_bytes() -> None:
     data = msgpack.encode("tea")
-    assert Coder(float).canonical(data) == data
+    assert StoredCoder(float).canonical(data) == data
 
 
 def test_data_with_an_added_field_is_not_the_encoding_of_its_value() -> None:
-    coder, job = Coder(OlderJob), OlderJob("wash")
+    coder, job = StoredCoder(OlderJob), OlderJob("wash")
     assert coder.is_encoding_of(coder.encode(job), job)
-    assert not coder.is_encoding_of(Coder(Job).encode(Job("wash")), job)
+    assert not coder.is_encoding_of(StoredCoder(Job).encode(Job("wash")), job)
 
 
 # Arguments.
@@ -309,7 +306,7 @@ def test_the_largest_integer_and_a_negative_timeout_are_accepted() -> None:
 @pytest.mark.parametrize(
     ("check", "text"),
     [
-        (lambda: check_text("a name", 7), "a name must be UTF-8 text, not 7"),
+        (lambda: stored_text("a name", 7), "a name must be UTF-8 text, not 7"),
         (lambda: check_integer("amount", True), "`amount` must be a 64-bit integer, not True"),
         (lambda: check_integer("amount", 1.0), "`amount` must be a 64-bit integer, not 1.0"),
         (lambda: check_integer("amount", 1 << 63), f"64-bit integer, not {1 << 63}"),

@@ -9,10 +9,10 @@ from msgspec import UNSET, UnsetType, defstruct, field
 
 from objects.values.test_changing_types import RECORDS, A, B, C, New, Old, rewritten, structs
 from paxos import MisuseError
+from paxos.objects._values.stored_coder import StoredCoder
 from paxos.objects._values.unknown_fields import UnknownFields, differs_only_in_defaults
-from paxos.state_machine._types.serializers import Coder
 
-OLD, NEW = Coder(Old), Coder(New)
+OLD, NEW = StoredCoder(Old), StoredCoder(New)
 
 
 def after_reading(**records):
@@ -118,12 +118,12 @@ def test_an_item_of_a_list_inherits_nothing_from_a_dict_in_its_place():
 def test_a_set_within_an_item_is_compared_in_any_order():
     fields = [("tags", frozenset[int])]
     old, new = defstruct("Post", fields), defstruct("Post", [*fields, ("note", str, "")])
-    coder, unknown = Coder(list[old]), UnknownFields()
-    data = Coder(Any).encode([{"tags": [2, 1], "note": "a"}])
+    coder, unknown = StoredCoder(list[old]), UnknownFields()
+    data = StoredCoder(Any).encode([{"tags": [2, 1], "note": "a"}])
     unknown.read("posts", b"key", coder, data, coder.decode(data))
     posts = [old(frozenset({1, 2}))]
     written = unknown.write("posts", b"key", coder, coder.encode(posts), posts)
-    assert Coder(list[new]).decode(written) == [new(frozenset({1, 2}), "a")]
+    assert StoredCoder(list[new]).decode(written) == [new(frozenset({1, 2}), "a")]
 
 
 def test_a_record_in_a_tuple_keeps_its_fields():
@@ -150,11 +150,11 @@ def test_a_tag_is_not_an_unknown_field(record):
 
 
 def test_a_default_is_not_omitted_beside_an_unknown_field():
-    old, new = (Coder(cls) for cls in structs(omit_defaults=True))
+    old, new = (StoredCoder(cls) for cls in structs(omit_defaults=True))
     unknown, data = UnknownFields(), new.encode({"cents": 1, "note": "a"})
     zero = old.decode(old.encode({}))
     written = unknown.swap("accounts", b"a", old, data, old.encode(zero), zero)
-    assert Coder(Any).decode(written) == {"cents": 0, "note": "a"}
+    assert StoredCoder(Any).decode(written) == {"cents": 0, "note": "a"}
 
 
 def test_an_unset_field_stays_unset():
@@ -184,22 +184,22 @@ Refund = defstruct("Refund", [("cents", int, 0), ("id", int, 0)], tag=True)
     ],
 )
 def test_only_a_generated_default_matches_any_value(expected, matches):
-    coder = Coder(list[Order | Refund])
-    found = Coder(Any).encode([{"type": "Order"}, {"type": "Order", "cents": 2, "id": 8}])
+    coder = StoredCoder(list[Order | Refund])
+    found = StoredCoder(Any).encode([{"type": "Order"}, {"type": "Order", "cents": 2, "id": 8}])
     assert differs_only_in_defaults(coder, found, coder.encode(expected)) is matches
 
 
 def test_a_stored_value_next_to_a_generated_default_has_to_be_equal():
-    coder = Coder(tuple[Order, Any])
-    found = Coder(Any).encode([{"type": "Order"}, "tea"])
+    coder = StoredCoder(tuple[Order, Any])
+    found = StoredCoder(Any).encode([{"type": "Order"}, "tea"])
     assert differs_only_in_defaults(coder, found, coder.encode((Order(0, 7), "tea")))
     assert not differs_only_in_defaults(coder, found, coder.encode((Order(0, 7), "milk")))
 
 
 def test_empty_collections_are_not_generated_defaults():
     empty = defstruct("Order", [("cents", int), ("tags", list[str], []), ("ids", set[int], set())])
-    assert not Coder(empty).has_default_factories
-    assert Coder(dict[str, Order]).has_default_factories
+    assert not StoredCoder(empty).has_default_factories
+    assert StoredCoder(dict[str, Order]).has_default_factories
 
 
 Line = make_dataclass("Line", [("name", str), ("count", int)], frozen=True)

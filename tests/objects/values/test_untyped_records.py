@@ -11,8 +11,8 @@ from msgspec import defstruct
 from objects.local import on_local_nodes
 from objects.values.test_changing_types import RECORDS, A, B, New, Old
 from paxos import MisuseError
+from paxos.objects._values.stored_coder import StoredCoder
 from paxos.objects._values.unknown_fields import UnknownFields
-from paxos.state_machine._types.serializers import Coder
 
 Envelope = defstruct("Envelope", [("body", Any)], rename="upper")
 Unresolved = make_dataclass("Unresolved", [("body", "Missing")])
@@ -36,12 +36,12 @@ UNTYPED_PLACES = {
 @pytest.mark.parametrize("place", UNTYPED_PLACES)
 def test_a_record_declared_as_any_keeps_its_unknown_fields(place):
     declared, wrap, find = UNTYPED_PLACES[place]
-    target = Coder(declared)
+    target = StoredCoder(declared)
     for name, (old, new) in RECORDS.items():
         if "array_like" in name and place == "converted to a dict":
             continue  # an array is not a dict
-        source = Coder(old)
-        stored = Coder(new).encode(new(cents=1, note="keep"))
+        source = StoredCoder(old)
+        stored = StoredCoder(new).encode(new(cents=1, note="keep"))
         record = source.decode(stored)
         unknown = UnknownFields()
         unknown.read("accounts", b"a", source, stored, record)

@@ -26,8 +26,8 @@ from objects.local import on_local_nodes
 from paxos import MisuseError
 from paxos.objects import Changed, Dict, Queue, Set, connect
 from paxos.objects._machine.machine import Objects
+from paxos.objects._values.stored_coder import StoredCoder
 from paxos.runtime import RefusedError
-from paxos.state_machine._types.serializers import Coder
 from paxos.testing import AsyncLocalCluster, run_in_virtual_time
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import LogLoopback
@@ -235,7 +235,7 @@ def test_every_type_works_through_every_method(check: Any, rows: list[Any]) -> N
 
 def test_a_value_either_round_trips_or_is_refused() -> None:
     for kind, good, bad in VALUES:
-        coder = Coder[Any](kind)
+        coder = StoredCoder[Any](kind)
         assert [coder.decode(coder.encode(value)) for value in good] == good
         for value in bad:
             with pytest.raises(MisuseError):
@@ -244,7 +244,7 @@ def test_a_value_either_round_trips_or_is_refused() -> None:
 
 def test_keys_have_equal_bytes_exactly_if_they_are_equal() -> None:
     for kind, good, _ in KEYS:
-        coder = Coder[Any](kind)
+        coder = StoredCoder[Any](kind)
         places = [(key, coder.canonical(coder.encode(key))) for key in good]
         for (one, first), (other, second) in permutations(places, 2):
             assert (first == second) == (one == other), (kind, one, other)
@@ -256,7 +256,7 @@ def test_keys_have_equal_bytes_exactly_if_they_are_equal() -> None:
 @given(data=st.data())
 def test_a_random_key_either_round_trips_or_is_refused(kind: Any, data: st.DataObject) -> None:
     st.register_type_strategy(Price, st.builds(Price, st.decimals(), st.booleans(), st.floats()))
-    coder, key = Coder[Any](kind), data.draw(st.from_type(kind))
+    coder, key = StoredCoder[Any](kind), data.draw(st.from_type(kind))
     try:
         place = coder.canonical(coder.encode(key))
     except MisuseError:
@@ -267,11 +267,14 @@ def test_a_random_key_either_round_trips_or_is_refused(kind: Any, data: st.DataO
 
 
 def test_values_without_a_usable_equality_are_accepted() -> None:
-    coder = Coder(Incomparable)
+    coder = StoredCoder(Incomparable)
     assert isnan(coder.decode(coder.encode(Incomparable([nan]))).numbers[0])
-    assert Coder(Decimal).decode(Coder(Decimal).encode(Decimal("sNaN"))).is_snan()
+    assert StoredCoder(Decimal).decode(StoredCoder(Decimal).encode(Decimal("sNaN"))).is_snan()
     twice = datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin"))
-    assert Coder(datetime).decode(Coder(datetime).encode(twice)).timestamp() == twice.timestamp()
+    assert (
+        StoredCoder(datetime).decode(StoredCoder(datetime).encode(twice)).timestamp()
+        == twice.timestamp()
+    )
 
 
 @pytest.mark.parametrize(
@@ -292,7 +295,7 @@ def test_values_without_a_usable_equality_are_accepted() -> None:
 def test_a_lossless_conversion_to_the_declared_type_is_accepted(
     kind: Any, value: Any, converted: Any
 ) -> None:
-    assert Coder(kind).decode(Coder(kind).encode(value)) == converted
+    assert StoredCoder(kind).decode(StoredCoder(kind).encode(value)) == converted
 
 
 @pytest.mark.long
@@ -301,7 +304,7 @@ def test_a_lossless_conversion_to_the_declared_type_is_accepted(
 def test_a_deeply_nested_value_is_refused(kind: Any, wrap: Any) -> None:
     value = reduce(lambda inner, _: wrap(inner), range(100_000), 0)
     with pytest.raises(MisuseError, match="nested too deeply"):
-        Coder(kind).encode(value)
+        StoredCoder(kind).encode(value)
 
 
 @on_local_nodes

@@ -212,8 +212,12 @@ def test_a_value_that_changes_with_each_restore_fails_the_snapshot():
         def __post_init__(self):
             self.years.append(1)
 
+    class Machine(TypedStateMachine):
+        runs_on_every_node = True
+        value: Aging = Aging()
+
     with pytest.raises(MisuseError, match="value holds an object whose `__post_init__` changes"):
-        list(machine_with(Aging, Aging()).snapshot())
+        list(Machine().snapshot())
 
 
 @pytest.mark.parametrize("length", [0, 15, 16, 256, (1 << 16) - 1, 1 << 16])

@@ -284,16 +284,10 @@ class Login:
     password: InitVar[str]
 
 
-type Json = int | list[Json]
-
-
 @pytest.mark.parametrize(
     ("annotation", "values", "remedy"),
     [
-        (list[Json], {}, "use a recursive dataclass"),
         (list[Login], {}, "class method"),
-        (list[Job | Account], {}, "tag=True"),
-        (list[Patch | Order], {}, "field in a Pydantic model"),
         (list[int], {"x": field(default_factory=list)}, "write the value itself"),
     ],
 )

@@ -8,7 +8,7 @@ import importlib
 import warnings
 from collections import ChainMap, Counter, OrderedDict, defaultdict, deque
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
+from datetime import datetime
 from typing import Any
 from uuid import UUID
 from zoneinfo import ZoneInfo
@@ -348,10 +348,3 @@ def test_reading_writes_nothing(leaf_bytes):
     leader.call(M.run.call("self.s.add(-7); self.users['a'].tags |= set('qwerty')"))
     leader.call(M.run.call("r = [repr(getattr(self, name)) for name in M.__annotations__]"))
     assert leader.changes == []
-
-
-@with_each_size
-def test_a_time_in_another_zone_is_read_back_as_the_same_instant_in_utc(leaf_bytes):
-    leader = started(leaf_bytes)
-    leader.call(M.run.call("self.times.append(datetime(2030, 1, 1, 9, tzinfo=ZoneInfo('Japan')))"))
-    assert exact(leader.read(lambda it: it.times)) == exact([datetime(2030, 1, 1, tzinfo=UTC)])

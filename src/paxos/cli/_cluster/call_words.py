@@ -3,13 +3,14 @@
 import json
 import re
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from datetime import datetime, timedelta
 from difflib import get_close_matches
 from inspect import formatannotation, getmembers
 from typing import Any, Final, get_args, get_type_hints
 
 import msgspec
-from msgspec import ValidationError, msgpack
+from msgspec import msgpack
 
 from paxos.cli._shell.values import parse_json, utf8
 from paxos.codec._decoders import json_decoder
@@ -19,14 +20,9 @@ from paxos.state_machine._classes.application import (
     Call,
     MachineMethod,
 )
-from paxos.state_machine._types.annotations import origin_of
-from paxos.state_machine._types.codecs import (
-    container_of,
-    refuse_unknown_fields,
-    stored_form,
-)
-from paxos.state_machine._types.models import load_model
-from paxos.state_machine._types.rewriting import CONTAINERS
+from paxos.state_machine._types.descriptions import ContainerType, MappingType, describe
+from paxos.state_machine._types.layouts import unknown_fields
+from paxos.state_machine._types.reading import Reader, is_beyond_msgspec, load
 from paxos.state_machine._types.schemas import signature_without_self
 
 _SIMILARITY: Final = 0.8
@@ -95,41 +91,48 @@ def _parse(name: str, text: str, annotation: Any) -> object:
     if datetime in (annotation, *get_args(annotation)):
         type_name += " (a date and a time, as in 2030-01-31T09:00:00Z)"
     try:
-        value = parse_json(name, utf8(name, text), annotation, type_name, dec_hook=_load)
+        value = _parse_json(name, utf8(name, text), annotation, type_name)
     except MisuseError:
         if text not in _PYTHON_CONSTANTS:
             raise
-        return parse_json(name, _PYTHON_CONSTANTS[text], annotation, type_name, dec_hook=_load)
+        return _parse_json(name, _PYTHON_CONSTANTS[text], annotation, type_name)
     _check_fields(name, text, annotation)
     return value
 
 
+def _parse_json(name: str, text: str, annotation: Any, type_name: str) -> object:
+    declared = describe(annotation)
+    if not any(map(is_beyond_msgspec, declared.reachable)):
+        with suppress(TypeError):  # as for a model in a union
+            return parse_json(name, text, annotation, type_name, dec_hook=_load)
+    try:
+        plain = parse_json(name, text, Any, type_name)
+        return Reader(declared, is_strict=False).read(msgpack.encode(plain))
+    except (OverflowError, msgspec.ValidationError) as error:
+        raise MisuseError(f"{name} must be JSON of the type {type_name} ({error})") from None
+
+
 def _load(annotation: Any, data: object) -> object:
-    """Convert JSON to a model, a deque or a special dict. This is a `dec_hook`."""
-    if origin_of(annotation) not in CONTAINERS:
-        return load_model(annotation, data)
-    stored_type = stored_form(annotation)
-    text = msgspec.json.encode(data)
-    items = json_decoder(stored_type, dec_hook=_load).decode(text)
-    refuse_unknown_fields(_field_names(text), stored_type)
-    return container_of(annotation, items)
-
-
-def _field_names(text: str | bytes) -> bytes:
-    """Convert JSON to MessagePack. Only the names matter, so numbers may lose digits."""
-    return msgpack.encode(json.loads(text, parse_int=float))
+    """Convert JSON to a model, a path, a deque or a special dict. This is a `dec_hook`."""
+    declared = describe(annotation)
+    if not isinstance(declared, ContainerType):
+        return load(annotation, data)
+    plain: Any = dict if isinstance(declared, MappingType) else list
+    plain_type = plain[*(part.annotation for part in declared.parts)]
+    return declared.make(json_decoder(plain_type, dec_hook=_load).decode(msgspec.json.encode(data)))
 
 
 def _check_fields(name: str, text: str, annotation: Any) -> None:
     """Refuse a field that a record lacks, because the decoder has silently dropped it."""
     try:
-        fields = _field_names(text)
+        fields = msgpack.encode(json.loads(text, parse_int=float))  # only the names matter
     except ValueError:  # a string without quotes
         return
-    try:
-        refuse_unknown_fields(fields, annotation)
-    except ValidationError as error:
-        raise MisuseError(f"{name} is invalid ({error}): correct or remove that field") from None
+    for field in unknown_fields(fields, describe(annotation)):
+        raise MisuseError(
+            f"{name} is invalid (Object contains unknown field `{field}`): correct or remove that "
+            "field"
+        )
 
 
 def without_module(described: object) -> str:

@@ -153,7 +153,9 @@ def _type_of(node: ast.expr) -> Any:
 
 
 def _parse(coder: StoredCoder[Any], text: str, name: str) -> Any:
-    return parse_json(name, text, coder._decoder.type, coder.kind)
+    if not coder.codec.is_native:
+        raise MisuseError(f"the shell cannot write a {coder.kind}: use Python")
+    return parse_json(name, text, coder.codec.annotation, coder.kind)
 
 
 def _plain(data: bytes) -> Any:

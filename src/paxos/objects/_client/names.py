@@ -2,17 +2,19 @@
 
 from paxos.errors import MisuseError
 from paxos.objects._machine.locks import QUEUE
-from paxos.state_machine._types.serializers import check_text, coder_for
+from paxos.objects._values.stored_coder import StoredCoder
+from paxos.state_machine._errors import shown
+
+_TEXTS = StoredCoder[str](str)
 
 
 def stored_text(what: str, text: str) -> str:
     """Return the plain string for a name or note. Raises `MisuseError` if there is none."""
-    check_text(what, text)
-    if type(text) is str:
-        return text
-    coder = coder_for(str)
-    stored: str = coder.decode(coder.encode(text, to_store=False))
-    return stored
+    try:
+        data = _TEXTS.encode(text, to_store=False)
+    except MisuseError:
+        raise MisuseError(f"{what} must be UTF-8 text, not {shown(text)}") from None
+    return text if type(text) is str else _TEXTS.decode(data)
 
 
 def lock_name(name: str) -> str:

@@ -120,7 +120,7 @@ class SharedObject(Named, NoOperators):
         """The transaction of this object, if its writes need no read, nor any state of a client."""
         check_name(self._name)
         cluster = cast("ObjectClient | Attempt", self._cluster)
-        has_records = any(coder.has_records or coder.classes for coder in self._coders)
+        has_records = any(coder.classes for coder in self._coders)
         return cluster if isinstance(cluster, Attempt) and not has_records else None
 
     async def _stored_key(

@@ -10,14 +10,15 @@ from paxos.objects._leases.lock_handle import Holding
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import ONLY
 from paxos.objects._values.limits import check_name
-from paxos.state_machine._types.serializers import Coder, Timeout
+from paxos.objects._values.stored_coder import StoredCoder
+from paxos.state_machine._types.serializers import Timeout
 
 
 class Counter(SharedObject):
     """A replicated 64-bit integer that starts at 0. Get one with `cluster.counter("hits")`."""
 
     word: ClassVar[str] = "counter"
-    _number: ClassVar = Coder[int](int)
+    _number: ClassVar = StoredCoder[int](int)
 
     async def add(
         self,

@@ -22,7 +22,6 @@ from typing import (
     overload,
 )
 
-from msgspec.inspect import BoolType, BytesType, IntType, StrType
 from msgspec.msgpack import encode
 
 from paxos.errors import MisuseError
@@ -58,7 +57,7 @@ from paxos.state_machine._types.durations import milliseconds
 from paxos.state_machine._types.equality import are_equal
 from paxos.state_machine._types.serializers import Timeout, check_integer, check_seconds
 
-ALWAYS_READABLE = (BoolType(), BytesType(), IntType(), StrType())
+ALWAYS_READABLE = (bool, bytes, int, str)
 """The types without constraints whose values every client can decode."""
 
 NIL: Final = encode(None)
@@ -101,7 +100,7 @@ class Dict[K, V](SharedObject):
 
     def _value_read(self, key: K, stored_key: bytes, data: bytes, *, is_removed: bool = False) -> V:
         """Decode a value for the caller, and remember the fields that this code does not know."""
-        if not self._value.has_records:
+        if not self._value.classes:
             return decode_value(self.name, key, self._value, data)
         value = self._decode(key, stored_key, data)
         if unknown_fields := unknown_fields_of(self._cluster):
@@ -494,7 +493,7 @@ class Dict[K, V](SharedObject):
         Raises:
             CommandError: The new value would not fit into 64 bits.
         """
-        if self._value.info != IntType():
+        if self._value.type.annotation is not int:
             raise MisuseError(
                 f"`increment` needs values of the type int, without constraints, but {self.name!r} "
                 f"is a {self.kind}: use `compare_and_set` or a transaction"
@@ -545,6 +544,7 @@ class Dict[K, V](SharedObject):
             # The encodings also match for NaN, and for a class without `__eq__`.
             return (
                 are_equal(stored, value)
+                or are_equal(stored, self._value.decode(expected))  # in the hour that repeats
                 or self._value.encode(stored, to_store=False) == expected
                 or differs_only_in_defaults(self._value, found, expected)
             )
@@ -608,7 +608,7 @@ class Dict[K, V](SharedObject):
             DecodeError: This client cannot decode the value. The entry stays in the dict.
         """
         stored_key = await self._stored_key(key)
-        if self._value.info not in ALWAYS_READABLE:
+        if self._value.type.annotation not in ALWAYS_READABLE:
             # Fail before the removal, because putting an entry back loses its TTL or owner.
             data = await self._get(stored_key)
             if data:

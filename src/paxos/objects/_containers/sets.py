@@ -12,8 +12,9 @@ from paxos.objects._leases.lock_handle import Holding
 from paxos.objects._machine.keys import THERE
 from paxos.objects._machine.machine import Objects
 from paxos.objects._values.decoding import DecodeError, OnError, decode_member, readable, report
+from paxos.objects._values.stored_coder import StoredCoder
 from paxos.state_machine._types.cached import cached_property
-from paxos.state_machine._types.serializers import Coder, Timeout
+from paxos.state_machine._types.serializers import Timeout
 
 
 class Set[V](SharedObject):
@@ -162,5 +163,5 @@ class Set[V](SharedObject):
         return Changed(item, None, is_removed=True) if value is None else Changed(item, True)
 
     @cached_property
-    def _item(self) -> Coder[V]:
+    def _item(self) -> StoredCoder[V]:
         return self._coders[0]

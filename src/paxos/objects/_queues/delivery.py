@@ -35,11 +35,11 @@ from paxos.objects._machine.queues import MAX_BATCH
 from paxos.objects._machine.records import Retry, Source
 from paxos.objects._machine.state import LARGEST
 from paxos.objects._queues.queue_hints import MAX_REMEMBERED, QueueHint
+from paxos.objects._values.stored_coder import StoredCoder
 from paxos.objects._waiting.semaphore import FifoSemaphore
 from paxos.objects._waiting.waits import Subject
 from paxos.runtime._client.client_driver import answer_timeout
 from paxos.state_machine._classes.application import Call
-from paxos.state_machine._types.serializers import Coder
 
 UNREADABLE_DELAY: Final = 1.0
 """Seconds that a worker waits after it has failed to decode every item of a queue."""
@@ -81,7 +81,7 @@ class Consumer[V]:
     cluster: ObjectClient
     name: str
     kind: str
-    coder: Coder[V]
+    coder: StoredCoder[V]
     retry: Retry | None
     given_name: str | None = None
 

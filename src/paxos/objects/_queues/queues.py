@@ -25,9 +25,10 @@ from paxos.objects._queues.popping import Popper
 from paxos.objects._transactions.driver import unknown_fields_of
 from paxos.objects._values.decoding import DecodeError, OnError, decode_item, report
 from paxos.objects._values.limits import check_name
+from paxos.objects._values.stored_coder import StoredCoder
 from paxos.state_machine._types.cached import cached_property
 from paxos.state_machine._types.durations import milliseconds
-from paxos.state_machine._types.serializers import Coder, Timeout, check_seconds
+from paxos.state_machine._types.serializers import Timeout, check_seconds
 
 
 class QueueOptions(TypedDict, total=False):
@@ -311,7 +312,7 @@ class Queue[V](SharedObject):
         return Popper(self._consumer(None))
 
     @cached_property
-    def _item(self) -> Coder[V]:
+    def _item(self) -> StoredCoder[V]:
         return self._coders[0]
 
 

@@ -9,8 +9,7 @@ from msgspec import msgpack
 
 from paxos.codec._decision import UNREADABLE
 from paxos.errors import MisuseError
-from paxos.objects._values.stored_coder import UndeclaredChangeError
-from paxos.state_machine._types.serializers import Coder
+from paxos.objects._values.stored_coder import StoredCoder, UndeclaredChangeError
 
 
 class DecodeError(MisuseError):
@@ -35,7 +34,7 @@ class DecodeError(MisuseError):
 OnError: TypeAlias = Callable[[DecodeError], object] | None
 
 
-def decode_value[T](name: str, key: object, coder: Coder[T], data: bytes) -> T:
+def decode_value[T](name: str, key: object, coder: StoredCoder[T], data: bytes) -> T:
     """Decode the value of a dict's key."""
     try:
         return coder.decode(data)
@@ -46,7 +45,7 @@ def decode_value[T](name: str, key: object, coder: Coder[T], data: bytes) -> T:
         raise DecodeError(message, name, key, data) from error.__cause__
 
 
-def decode_key[T](name: str, coder: Coder[T], data: bytes, *, is_hashed: bool = False) -> T:
+def decode_key[T](name: str, coder: StoredCoder[T], data: bytes, *, is_hashed: bool = False) -> T:
     """Decode a dict's key. If it `is_hashed`, check that it can be."""
     try:
         return coder.decode_key(data) if is_hashed else coder.decode(data)
@@ -56,7 +55,9 @@ def decode_key[T](name: str, coder: Coder[T], data: bytes, *, is_hashed: bool = 
         raise DecodeError(message, name, key, data) from error.__cause__
 
 
-def decode_member[T](name: str, coder: Coder[T], data: bytes, *, is_hashed: bool = False) -> T:
+def decode_member[T](
+    name: str, coder: StoredCoder[T], data: bytes, *, is_hashed: bool = False
+) -> T:
     """Like `decode_key`, for an item of a set."""
     try:
         return coder.decode_key(data) if is_hashed else coder.decode(data)
@@ -65,7 +66,7 @@ def decode_member[T](name: str, coder: Coder[T], data: bytes, *, is_hashed: bool
         raise DecodeError(message, name, _without_type(data), data) from error.__cause__
 
 
-def decode_item[T](name: str, coder: Coder[T], data: bytes) -> T:
+def decode_item[T](name: str, coder: StoredCoder[T], data: bytes) -> T:
     """Decode an item of a queue."""
     try:
         return coder.decode(data)

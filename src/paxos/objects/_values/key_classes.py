@@ -5,8 +5,7 @@ Nodes compare keys as bytes. If the class of the keys has other fields than the 
 """
 
 from collections.abc import Iterable
-from dataclasses import fields, is_dataclass
-from functools import lru_cache
+from dataclasses import is_dataclass
 from inspect import isfunction
 from typing import Any, Final
 
@@ -15,6 +14,7 @@ from msgspec import UNSET
 from paxos.errors import MisuseError
 from paxos.objects._values.stored_coder import StoredCoder
 from paxos.state_machine._types import encoded
+from paxos.state_machine._types.composites import Composite
 from paxos.state_machine._types.layouts import name_of
 
 _REMEDY: Final = "read the entries with `copy`, and write them to a new object"
@@ -22,8 +22,9 @@ _REMEDY: Final = "read the entries with `copy`, and write them to a new object"
 
 def why_keys_are_missed(coder: StoredCoder[Any], samples: Iterable[bytes]) -> str:
     """Return why a lookup could miss an equal key, given some stored ones, or ""."""
-    for cls in sorted(coder.classes, key=repr):
-        if _may_ignore_fields(cls):
+    for composite in (each.composite for each in coder.type.composites):
+        if _may_ignore_fields(composite):
+            cls = composite.cls
             return (
                 f"keys are compared by all their fields, but {cls.__name__} has its own `__eq__` "
                 f"or a field that is not compared. Use a key class without that: {_REMEDY}"
@@ -36,28 +37,17 @@ def why_keys_are_missed(coder: StoredCoder[Any], samples: Iterable[bytes]) -> st
     )
 
 
-@lru_cache(maxsize=1024)
-def _may_ignore_fields(cls: Any) -> bool:
-    method: Any = cls.__eq__
-    if not isfunction(method) or (method.__module__ or "").startswith("pydantic."):
-        return False
-    code = method.__code__
-    if not code.co_filename.startswith(("<string>", "<attrs generated")):
-        return True
-    declared: Iterable[Any] = (
-        fields(cls) if is_dataclass(cls) else getattr(cls, "__attrs_attrs__", ())
-    )
-    if any(getattr(each, "eq_key", None) for each in declared):
-        return True
-    # `python -c` has the same file name, but not the same names in a method.
-    return not {"__class__", *(each.name for each in declared)} <= set(code.co_names)
+def _may_ignore_fields(composite: Composite) -> bool:
+    method: Any = composite.cls.__eq__
+    is_custom = isfunction(method) and not (method.__module__ or "").startswith("pydantic.")
+    return is_custom and not composite.compares_fields
 
 
 def _has_current_fields(coder: StoredCoder[Any], stored: bytes) -> bool:
-    for record, missing, _ in coder.differences(stored):
+    for declared, missing, _ in coder.codec.differences(stored):
         # A decoded dataclass takes a missing default from its class, and is encoded without it.
-        defaults = [getattr(record.cls, name_of(slot), None) for slot in missing]
-        if is_dataclass(record.cls) and any(default is not UNSET for default in defaults):
+        defaults = [getattr(declared.cls, name_of(slot), None) for slot in missing]
+        if is_dataclass(declared.cls) and any(default is not UNSET for default in defaults):
             return False
     try:
         key = coder.decode(stored)
@@ -65,7 +55,7 @@ def _has_current_fields(coder: StoredCoder[Any], stored: bytes) -> bool:
             return True
         given = coder.encode(key, to_store=False, is_key=True)
     except MisuseError:  # it may only have a value that this code lacks, such as an enum member
-        return not coder.differences(stored)
+        return not coder.codec.differences(stored)
     return _form_of(stored) in (_form_of(given), _form_of(coder.canonical(given)))
 
 

@@ -74,12 +74,12 @@ class PastReads:
         self, name: str, key: bytes, coder: StoredCoder[Any], data: bytes, value: object
     ) -> None:
         """Record that the caller has `value`, which is stored as `data`."""
-        is_same = not coder.has_models and coder.is_encoding_of(data, value)
+        is_same = not coder.codec.has_models and coder.is_encoding_of(data, value)
         has_unknown = not is_same and coder.has_unknown_fields(data)
         place = self._note(name, key, coder, NO_DIGEST if has_unknown else digest_of(data))
         self._drop_tree(place)
         if has_unknown:
-            self._trees[place] = parse(coder.info, data, value)  # before the caller changes it
+            self._trees[place] = parse(coder.type, data, value)  # before the caller changes it
             self._tree_bytes += TREE_BYTES + len(data)
             while self._tree_bytes > MAX_TREE_BYTES:
                 self._drop_tree(next(iter(self._trees)))

@@ -16,20 +16,22 @@ from collections import Counter, deque
 from collections.abc import Hashable
 from typing import Any, NamedTuple
 
-from msgspec import inspect
+from msgspec import msgpack
 
 from paxos.errors import MisuseError
+from paxos.objects._values.stored_coder import StoredCoder
 from paxos.objects._values.value_tree import ValueNode, infer_type, matches_some_reading, parse
 from paxos.state_machine._types import encoded
+from paxos.state_machine._types.descriptions import CollectionType, MappingType, UnionType
 from paxos.state_machine._types.encoded import Slot
-from paxos.state_machine._types.layouts import name_of, removed_slots
-from paxos.state_machine._types.serializers import Coder
+from paxos.state_machine._types.layouts import name_of
+from paxos.state_machine._types.stored_as import removed_from
 
 
 class _Stored(NamedTuple):
     """An encoded value, and the coder of its declared type."""
 
-    coder: Coder[Any]
+    coder: StoredCoder[Any]
     data: bytes
 
 
@@ -51,7 +53,7 @@ class UnknownFields:
         """The last value of each key that was removed. It may reappear in another dict."""
 
         self._has_unknown = False
-        self._unparsed: list[tuple[Coder[Any], bytes, object]] = []
+        self._unparsed: list[tuple[StoredCoder[Any], bytes, object]] = []
         """Reads without unknown fields. They cost nothing more, unless another read has some."""
 
         self._origins: dict[int, list[ValueNode]] = {}
@@ -66,9 +68,11 @@ class UnknownFields:
         self._new_classes = set[object]()
         """The classes of the written records that have no origin."""
 
-    def read(self, name: str, key: bytes, coder: Coder[Any], data: bytes, value: object) -> None:
+    def read(
+        self, name: str, key: bytes, coder: StoredCoder[Any], data: bytes, value: object
+    ) -> None:
         """Record that the caller has `value`, which is stored as `data`."""
-        if not coder.has_records:
+        if not coder.classes:
             return
         self._stored[name, key] = _Stored(coder, data)
         self._unparsed.append((coder, data, value))
@@ -85,7 +89,7 @@ class UnknownFields:
                 self._origins.setdefault(id(node.value), []).append(node)
 
     def recall(
-        self, name: str, key: bytes, coder: Coder[Any], data: bytes, tree: ValueNode | None
+        self, name: str, key: bytes, coder: StoredCoder[Any], data: bytes, tree: ValueNode | None
     ) -> None:
         """Record the current value of a key, which the caller has read earlier as `tree`."""
         if tree is not None and tree.data == data:
@@ -103,7 +107,7 @@ class UnknownFields:
         self,
         name: str,
         key: bytes,
-        coder: Coder[Any],
+        coder: StoredCoder[Any],
         found: bytes | None,
         data: bytes | None,
         value: object,
@@ -136,10 +140,10 @@ class UnknownFields:
         return self._has_unknown
 
     def write(
-        self, name: str, key: bytes | None, coder: Coder[Any], data: bytes, value: object
+        self, name: str, key: bytes | None, coder: StoredCoder[Any], data: bytes, value: object
     ) -> bytes:
         """Return `data`, which encodes `value`, with its unknown fields. A queue has no key."""
-        if not coder.has_records and not self._has_unknown:  # `Any` can hold a record too
+        if not coder.classes and not self._has_unknown:  # `Any` can hold a record too
             return data
         if self._has_unknown:
             old = None  # the parsed value that was in this place
@@ -147,7 +151,7 @@ class UnknownFields:
                 old = self._replace(name, self._stored[name, key])
             elif key is not None and key in self._removed:
                 old = _tree_of(*self._removed[key])
-            data = self._merge(parse(coder.info, data, value), old)
+            data = self._merge(parse(coder.type, data, value), old)
         if key is not None:
             self._stored[name, key] = _Stored(coder, data)
         return data
@@ -158,7 +162,7 @@ class UnknownFields:
             record_class = fields.record_class
             if count <= 0 or record_class not in self._new_classes:
                 continue
-            removed = removed_slots(record_class)
+            removed = frozenset(map(msgpack.encode, removed_from(record_class)))
             names = ", ".join(name_of(slot) for slot, _ in fields.unknown if slot not in removed)
             if names:
                 raise MisuseError(
@@ -173,7 +177,7 @@ class UnknownFields:
         """Record the origins of all Python objects that were read so far."""
         while self._unparsed:
             coder, data, value = self._unparsed.pop()
-            self.recognize(parse(coder.info, data, value))
+            self.recognize(parse(coder.type, data, value))
 
     def _replace(self, name: str, stored: _Stored) -> ValueNode | None:
         """Count the unknown fields of a value as lost, until they are written again."""
@@ -210,9 +214,9 @@ class UnknownFields:
             old = ValueNode(b"")  # no origin: an empty node has no fields to keep
             self._new_classes.add(new.cls)
 
-        if isinstance(new.type, inspect.CollectionType):
+        if isinstance(new.type, CollectionType):
             return self._merge_items(new, old)
-        if isinstance(new.type, inspect.DictType):
+        if isinstance(new.type, MappingType | UnionType):
             values = self._merge_by_place(new.children, old.children)
             keys = self._merge_by_place(new.keys, old.keys)
             return encoded.map_of(zip(keys.values(), values.values(), strict=True))
@@ -276,7 +280,7 @@ class UnknownFields:
         return remaining
 
 
-def differs_only_in_defaults(coder: Coder[Any], found: bytes, expected: bytes) -> bool:
+def differs_only_in_defaults(coder: StoredCoder[Any], found: bytes, expected: bytes) -> bool:
     """Whether `expected` is `found`, but for added fields whose defaults differ on each read."""
     if not coder.has_default_factories:
         return False
@@ -299,14 +303,14 @@ def _encode_record(new: ValueNode, slots: dict[Any, bytes], old: ValueNode) -> b
     return encoded.record_of(slots | old.unknown | new.unknown)  # a model may have extra fields
 
 
-def _has_unknown(coder: Coder[Any], data: bytes, value: object) -> bool:
+def _has_unknown(coder: StoredCoder[Any], data: bytes, value: object) -> bool:
     if coder.is_encoding_of(data, value):  # much faster
         return False
-    return any(node.unknown for node in parse(coder.info, data, value).walk())
+    return any(node.unknown for node in parse(coder.type, data, value).walk())
 
 
-def _tree_of(coder: Coder[Any], data: bytes) -> ValueNode:
-    return parse(coder.info, data, coder.decode(data))
+def _tree_of(coder: StoredCoder[Any], data: bytes) -> ValueNode:
+    return parse(coder.type, data, coder.decode(data))
 
 
 def _is_alike(old: ValueNode, new: ValueNode) -> bool:

@@ -3,18 +3,30 @@
 from collections import deque
 from collections.abc import Hashable, Iterator, Sequence
 from dataclasses import dataclass, field
-from itertools import chain, repeat
-from typing import Any, cast
+from itertools import batched
+from typing import Any, Final, cast
 
-from msgspec import UNSET, inspect
+from msgspec import UNSET
 
-from paxos.codec._decoders import type_info
 from paxos.state_machine._types import encoded
 from paxos.state_machine._types.cached import cached_property
-from paxos.state_machine._types.encoded import Record, Slot
+from paxos.state_machine._types.descriptions import (
+    AnyType,
+    CompositeType,
+    Field,
+    MappingType,
+    Names,
+    Type,
+    UnionType,
+    describe,
+)
+from paxos.state_machine._types.encoded import Slot
 from paxos.state_machine._types.equality import Fields, fields_of
-from paxos.state_machine._types.layouts import LayoutBuilder, stored_fields
-from paxos.state_machine._types.models import as_record, dump_model, encode_part, is_model_class
+from paxos.state_machine._types.layouts import parts_of, rewritten, type_of
+from paxos.state_machine._types.models import dump_model, encode_part, is_model_class, is_root_model
+from paxos.state_machine._types.writing import Writer
+
+_WRITER: Final = Writer(encode_part, None)
 
 
 @dataclass(eq=False)
@@ -22,7 +34,7 @@ class ValueNode:
     """A record, a collection or a scalar within an encoded value."""
 
     data: bytes
-    type: inspect.Type | None = None
+    type: Type | None = None
     """None for a scalar, and for anything that is declared as `Any`."""
 
     value: object = None
@@ -45,22 +57,23 @@ class ValueNode:
     @property
     def is_untyped(self) -> bool:
         """Whether this is a map or array that is declared as `Any`, or as `dict[str, Any]`."""
-        if isinstance(self.type, inspect.DictType):
-            has_plain_keys = isinstance(self.type.key_type, inspect.StrType | inspect.AnyType)
-            return has_plain_keys and isinstance(self.type.value_type, inspect.AnyType)
+        if isinstance(self.type, MappingType):
+            key_type, item_type = self.type.parts
+            has_plain_keys = key_type.form in {"str", "any"}
+            return has_plain_keys and isinstance(item_type, AnyType)
         return self.type is None and (encoded.is_map(self.data) or encoded.is_array(self.data))
 
     @cached_property
     def cls(self) -> object:
         """The class of a record, or None."""
-        return self.type.cls if isinstance(self.type, Record) else None
+        return self.type.composite.cls if isinstance(self.type, CompositeType) else None
 
     @cached_property
     def known(self) -> Hashable:
         """Equal for nodes that differ only in unknown fields."""
         if self.type is None:
             return self.data
-        if isinstance(self.type, inspect.SetType | inspect.FrozenSetType):
+        if self.type.cls in (set, frozenset):
             return frozenset(child.known for child in self.children.values())
         children = frozenset((place, child.known) for place, child in self.children.items())
         return self.cls, children
@@ -75,34 +88,34 @@ class ValueNode:
                 nodes += node.keys.values()
 
 
-def parse(declared: inspect.Type, data: bytes, value: object = None) -> ValueNode:
+def parse(declared: Type, data: bytes, value: Any = None) -> ValueNode:
     """Return the tree of a valid encoded value, and link its nodes to the objects in `value`."""
-    declared, value = as_record(declared, value)
-    actual = encoded.type_of(data, declared)
-    node = ValueNode(data, actual, value)
-    if isinstance(actual, Record):
-        _parse_record(node, actual)
-    elif isinstance(actual, inspect.DictType):
-        _parse_dict(node, actual)
-    elif isinstance(actual, inspect.TupleType):
-        surplus = repeat(inspect.AnyType())  # nothing validates a record that is declared as `Any`
-        _parse_items(node, chain(actual.item_types, surplus))
-    elif isinstance(actual, inspect.CollectionType):
-        _parse_items(node, repeat(actual.item_type))
+    if declared.in_model:  # its unions have no labels, but the value knows its class
+        declared = next((it for it in declared.members if it.cls is type(value)), declared)
+    while is_root_model(value):
+        value = value.root
+    actual = type_of(data, declared, Names.STORED)
+    node = ValueNode(data, actual, None if isinstance(actual, UnionType) else value)
+    if isinstance(actual, CompositeType):
+        _parse_fields(node, actual)
+    elif isinstance(actual, UnionType):  # like a dict from its label to the value
+        _parse_entries(node, actual, dict.fromkeys(actual.labels.values(), value))
+    elif isinstance(actual, MappingType):
+        given = fields_of(value) or {}
+        _parse_entries(node, actual, {encode_part(key): item for key, item in given.items()})
+    elif actual is not None:
+        _parse_items(node, actual)
     return node
 
 
-def infer_type(value: object) -> inspect.Type:
+def infer_type(value: object) -> Type:
     """Return the type of a record, or of a collection whose items may be anything."""
-    cls = type(value)
-    if issubclass(cls, dict):  # msgspec does not know subclasses such as `defaultdict`
-        return type_info(dict)
-    if issubclass(cls, deque):
-        return type_info(list)
+    if isinstance(value, dict):  # such as a subclass
+        return describe(dict)
     try:
-        return type_info(cls)
-    except NameError, TypeError, NotImplementedError:  # msgspec can encode it nevertheless
-        return type_info(dict)
+        return describe(type(value))
+    except NameError, TypeError:  # msgspec can encode it nevertheless
+        return describe(dict)
 
 
 def matches_some_reading(wanted: ValueNode, first: ValueNode, second: ValueNode) -> bool:
@@ -122,32 +135,30 @@ def matches_some_reading(wanted: ValueNode, first: ValueNode, second: ValueNode)
     return True
 
 
-def _parse_record(node: ValueNode, record: Record) -> None:
+def _parse_fields(node: ValueNode, declared: CompositeType) -> None:
     slots = encoded.slots_of(node.data)
     values = _field_values(node.value)
-    tag = encoded.tag_slot(record)
-    if tag is not None and tag in slots:
+    for tag in declared.composite.encoded_tag.keys() & slots.keys():
         node.children[tag] = ValueNode(slots.pop(tag))
-    for slot, declared in stored_fields(record).items():
-        field_value = values.get(declared.name, UNSET)
+    for slot, each in declared.slots[Names.STORED].items():
+        value = values.get(each.declared.name, UNSET)
+        is_excluded = declared.composite.is_model and each.declared.is_optional
         if slot in slots:
-            node.children[slot] = parse(declared.type, slots.pop(slot), field_value)
-        elif field_value is not UNSET:  # a default, which was omitted or is newer than the data
-            data = _encode_field(node.value, declared.name, field_value)
-            if encoded.is_map(data) or encoded.is_array(data):
-                data = LayoutBuilder().of_type(declared.type).renamed(data, is_stored=False)
-            node.children[slot] = parse(declared.type, data)
+            node.children[slot] = parse(each.type, slots.pop(slot), value)
+        elif value is not UNSET and not is_excluded:  # a default: omitted, or newer than the data
+            node.children[slot] = parse(each.type, _encode_default(node.value, each, value))
             node.omitted.append(slot)
     node.unknown = slots
 
 
-def _encode_field(record: object, name: str, value: object) -> bytes:
+def _encode_default(owner: object, declared: Field, value: object) -> bytes:
     try:
-        return encode_part(value)
+        data = _WRITER.write(value, declared.type)
     except ValueError:  # such as an array, which only the serializer of its field can convert
-        if not is_model_class(type(record)):
+        if not is_model_class(type(owner)):
             raise
-        return encode_part(dump_model(record).get(name))
+        data = encode_part(dump_model(owner).get(declared.declared.name))
+    return rewritten(data, declared.type, Names.OWN, Names.STORED)
 
 
 def _field_values(record: Any) -> Fields:
@@ -157,19 +168,18 @@ def _field_values(record: Any) -> Fields:
     return fields_of(record) or {}
 
 
-def _parse_dict(node: ValueNode, declared: inspect.DictType) -> None:
-    given = fields_of(node.value) or {}
-    values = {encode_part(key): value for key, value in given.items()}
-    for key_data, data in encoded.entries_of(node.data):
-        key = parse(declared.key_type, key_data)
+def _parse_entries(node: ValueNode, declared: Type, values: dict[bytes, object]) -> None:
+    pairs = batched(parts_of(node.data, declared), 2, strict=True)
+    for (key_data, key_type), (data, item_type) in pairs:
+        key = parse(key_type, key_data)
         node.keys[key.known] = key
-        node.children[key.known] = parse(declared.value_type, data, values.get(key_data))
+        node.children[key.known] = parse(item_type, data, values.get(key_data))
 
 
-def _parse_items(node: ValueNode, types: Iterator[inspect.Type]) -> None:
+def _parse_items(node: ValueNode, declared: Type) -> None:
     values: Sequence[object] = ()
     if isinstance(node.value, list | tuple | deque):  # a set's order differs from that of its data
         values = cast("Sequence[object]", node.value)
-    for index, data in enumerate(encoded.items_of(node.data)):
+    for index, (data, item_type) in enumerate(parts_of(node.data, declared)):
         value = values[index] if index < len(values) else None
-        node.children[index] = parse(next(types), data, value)
+        node.children[index] = parse(item_type, data, value)

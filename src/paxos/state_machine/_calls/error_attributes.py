@@ -1,20 +1,23 @@
 """Encodes the attributes of an error that are more than scalars.
 
-Standard types describe themselves. A record or enum is decoded by the annotation in the client's
+Standard types describe themselves. Any other is decoded by the annotation in the client's
 own error class, so that no name from the network chooses a class to instantiate.
 """
 
 from collections.abc import Iterator
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
+from functools import lru_cache
 from types import NoneType
 from typing import Any, Final, TypeAlias, get_type_hints
 from uuid import UUID
 
-from msgspec import msgpack
-
-from paxos.codec._decoders import convert, msgpack_decoder
+from paxos.codec._decoders import convert
 from paxos.state_machine._classic.containers import StateDict, StateList
+from paxos.state_machine._types.codecs import Codec
+from paxos.state_machine._types.hints import class_hints
+from paxos.state_machine._types.writing import with_offset
 
 _COLLECTIONS: Final[dict[str, Any]] = {
     kind.__name__: kind for kind in (dict, frozenset, list, set, tuple)
@@ -30,15 +33,19 @@ Tagged: TypeAlias = tuple[str, Any]
 
 
 class _NeedsAnnotationError(Exception):
-    """A value has one of the user's classes."""
+    """A value has a class that does not describe itself."""
 
 
-def tag_attribute(value: object, max_items: int) -> Tagged:
-    """Describe a value. Raises an exception if it is too large or cannot be encoded."""
-    try:
+def tag_attribute(cls: Any, name: str, value: object, max_items: int) -> Tagged:
+    """Describe a value. Raises an exception if it is too large, or would not arrive intact."""
+    with suppress(_NeedsAnnotationError):
         return _tag(value, iter(range(max_items)))
-    except _NeedsAnnotationError:
-        return _ANNOTATED, msgpack.encode(value)
+    codec = _codec_of(cls, name)
+    data = codec.dump(value)
+    if len(data) > max_items:
+        raise OverflowError("too many bytes")
+    codec.check(value, codec.read(data))
+    return _ANNOTATED, data
 
 
 def _tag(value: Any, budget: Iterator[int]) -> Tagged:
@@ -52,21 +59,27 @@ def _tag(value: Any, budget: Iterator[int]) -> Tagged:
     if kind in _COLLECTIONS.values():
         return kind.__name__, [_tag(item, budget) for item in value]
     if kind in _VALUES.values():
-        return kind.__name__, value
+        return kind.__name__, with_offset(value)
     raise _NeedsAnnotationError
 
 
-def rebuild_attribute(cls: type[Exception], name: str, tagged: Tagged) -> object:
+def rebuild_attribute(cls: Any, name: str, tagged: Tagged) -> object:
     """Return the value of an attribute. Raises an exception if that is impossible."""
     kind, data = tagged
-    if kind != _ANNOTATED:
-        return _untag(tagged)
-    annotations = get_type_hints(cls.__init__) | get_type_hints(cls)
-    return msgpack_decoder(annotations[name]).decode(data)
+    return _codec_of(cls, name).read(data) if kind == _ANNOTATED else _untag(tagged)
+
+
+@lru_cache(maxsize=256)
+def _codec_of(cls: Any, name: str) -> Codec[Any]:
+    annotations = get_type_hints(cls.__init__) | class_hints(cls)
+    return Codec(annotations[name])
 
 
 def _untag(tagged: Tagged) -> object:
     kind, data = tagged
     if kind in _COLLECTIONS:
-        return _COLLECTIONS[kind](map(_untag, data))
+        collection = _COLLECTIONS[kind](map(_untag, data))
+        if len(collection) < len(data):
+            raise ValueError("two keys are the same instant")
+        return collection
     return convert(data, _VALUES[kind])

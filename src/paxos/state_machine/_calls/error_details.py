@@ -89,11 +89,15 @@ def describe_exception(error: BaseException, text: str) -> bytes:
             details = _if_fits(details, own_classes=[*details.own_classes, name])
     with suppress(Exception):
         if error.args != (text,):
-            details = _if_fits(details, other_args=tag_attribute(error.args, MAX_DETAILS_BYTES))
+            details = _if_fits(
+                details, other_args=tag_attribute(type(error), "", error.args, MAX_DETAILS_BYTES)
+            )
     with suppress(Exception):
         for attribute, value in attributes_of(error).items():
             with suppress(Exception):
-                tagged = {attribute: tag_attribute(value, MAX_DETAILS_BYTES)}
+                tagged = {
+                    attribute: tag_attribute(type(error), attribute, value, MAX_DETAILS_BYTES)
+                }
                 if not attribute.startswith("__"):
                     details = _if_fits(details, other_attributes=details.other_attributes | tagged)
     return _encode(details)
@@ -114,7 +118,7 @@ def _with_other_attributes(details: _Details, error: CommandError) -> _Details:
         if _is_scalar(value) or name == "__notes__":
             continue
         with suppress(Exception):
-            extended = others | {name: tag_attribute(value, max_items=MAX_DETAILS_BYTES)}
+            extended = others | {name: tag_attribute(type(error), name, value, MAX_DETAILS_BYTES)}
             candidate = _Details(details.classes, details.args, details.attributes, extended)
             _encode(candidate)
             details = candidate

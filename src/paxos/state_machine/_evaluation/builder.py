@@ -1,18 +1,12 @@
-"""Builds the shapes of a class from its annotations, and declares each in the schema."""
+"""Builds the shapes of a class from its types, and declares each in the schema."""
 
-import sys
-from collections import Counter, OrderedDict, abc, defaultdict, deque
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
 from contextlib import suppress
-from datetime import date, datetime, time, timedelta
-from decimal import Decimal
-from enum import Enum
 from functools import partial
-from types import NoneType
-from typing import Annotated, Any, Final, Literal, cast, get_args
-from uuid import UUID
+from typing import Any, Final, Literal, cast
 
-from msgspec import NODEFAULT, UNSET, Meta
+from msgspec import NODEFAULT, UNSET
 
 from paxos.errors import MisuseError
 from paxos.state_machine._evaluation.containers import (
@@ -22,64 +16,54 @@ from paxos.state_machine._evaluation.containers import (
     ListShape,
     SetShape,
 )
-from paxos.state_machine._evaluation.descriptions import Declared, RecordClass, describe
-from paxos.state_machine._evaluation.hints import (
-    Alternative,
-    alternatives,
-    mark_in,
-    substituted,
-    type_arguments,
-)
 from paxos.state_machine._evaluation.records import Field, RecordShape, Step, Unknown
 from paxos.state_machine._evaluation.schema import Schema, SchemaError, StoredField
 from paxos.state_machine._evaluation.shapes import (
     Adapted,
     Anything,
     ByteArray,
-    LenientEnum,
+    EnumShape,
+    Moment,
     Shape,
+    Text,
     Tuple,
     encode,
 )
 from paxos.state_machine._evaluation.unions import LabeledUnion, Union
+from paxos.state_machine._types import descriptions
+from paxos.state_machine._types.annotations import origin_of
+from paxos.state_machine._types.builtin_types import FROZEN_DICT
 from paxos.state_machine._types.codecs import INVALID
+from paxos.state_machine._types.composites import Composite
 from paxos.state_machine._types.contents import SCALARS
-from paxos.state_machine._types.stored_as import StoredAs, removed_from
+from paxos.state_machine._types.descriptions import (
+    ANY,
+    AnyType,
+    ChoiceType,
+    CompositeType,
+    ContainerType,
+    MappingType,
+    ScalarType,
+    TextType,
+    TupleType,
+    Type,
+    UnionType,
+    describe,
+    is_ambiguous,
+    unique_labels,
+)
+from paxos.state_machine._types.hints import Alternative, is_json_value
+from paxos.state_machine._types.screens import is_datetime
+from paxos.state_machine._types.stored_as import removed_from
 from paxos.state_machine._types.versions import since_in
 
-_KINDS: Final[dict[Any, tuple[str, str]]] = {
-    NoneType: ("None", "nil"),
-    bool: ("bool", "bool"),
-    int: ("int", "int"),
-    float: ("float", "float"),
-    str: ("str", "str"),
-    bytes: ("bytes", "bytes"),
-    bytearray: ("bytes", "bytes"),
-    datetime: ("datetime", "str"),
-    date: ("date", "str"),
-    time: ("time", "str"),
-    timedelta: ("timedelta", "str"),
-    UUID: ("UUID", "str"),
-    Decimal: ("Decimal", "str"),
-    Any: ("Any", "any"),
-    object: ("Any", "any"),
-}
-"""The kind of each type in the schema, and the form of its encoding."""
+_KINDS: Final = {"NoneType": "None", "bytearray": "bytes"}
+"""The kind of a scalar in the schema, if it is not the name of its class."""
 
-_INEXACT: Final = (float, bool, Decimal, time, bytearray)  # 1 == 1.0 == True, and 1.5 == 1.50
+_JSON_KINDS: Final = ("list", "dict", "str", "bool", "int", "float", "None")
+_INEXACT: Final = ("float", "bool", "Decimal", "time")  # 1 == 1.0 == True, and 1.5 == 1.50
 _DICTS: Final = (dict, defaultdict, OrderedDict, Counter)
-
-_CONTAINERS: Final[dict[Any, type]] = {
-    **{kind: kind for kind in (*_DICTS, set, frozenset, list, deque)},
-    abc.Mapping: dict,
-    abc.MutableMapping: dict,
-    abc.Set: set,
-    abc.MutableSet: set,
-    abc.Collection: list,
-    abc.Sequence: list,
-    abc.MutableSequence: list,
-}
-
+_SETS: Final = (set, frozenset)
 _MAX_DEPTH: Final = 64
 
 
@@ -92,19 +76,20 @@ class Builder:
 
         self._schema = schema
         self._shapes: list[Shape] = []
-        self._records: dict[tuple[str, Any], RecordShape] = {}
+        self._records: dict[tuple[str, Any, bool], RecordShape] = {}
         self._enclosing: list[RecordShape] = []
         self._recursive: dict[Any, str] = {}
         """The place that describes each recursive class of the present attribute."""
 
         self._containers: list[Any] = []
+        self._is_in_key = False
         self._defaults: list[Callable[[], None]] = []
         """The steps that settle the records' defaults, which need usable shapes."""
 
     def attribute(self, place: str, annotation: Any, initial: Any) -> Shape:
         """Return the shape of an attribute."""
         self._recursive = {}
-        return self._shape(place, annotation, initial)
+        return self._shape(place, describe(annotation), initial)
 
     def finish(self) -> None:
         """Complete all shapes. A default is encoded in Python, since msgspec may not be usable."""
@@ -122,127 +107,145 @@ class Builder:
                 is_uniform = self._schema.declare_key_format(shape.key.place, _format_of(shape.key))
                 # A view finds a key by its bytes, so every release must encode equal keys alike.
                 is_found = shape.key.is_exact or _can_index(shape.key)
-                shape.has_view = is_uniform and is_found and shape.kind is not frozenset
+                shape.has_view = is_uniform and is_found and not shape.is_frozen
 
-    def _shape(self, place: str, annotation: Any, example: Any = None) -> Shape:
+    def _shape(self, place: str, declared: Type, example: Any = None) -> Shape:
         """`example` is an initial value. It supplies what an annotation cannot say."""
-        hints = list(alternatives(annotation))
-        if any(hint.plain in self._containers for hint in hints):  # a recursive alias, as for JSON
-            hints = [Alternative(Any, ())]
-        if self._enclosing and _stores_enum_values(self._enclosing[-1].kind):
-            hints = [_values_of_enum(hint) for hint in hints]
-        kinds = [_kind_of(hint) for hint in hints]
-        if _is_ambiguous(kinds):
-            return self._labeled_union(place, hints, example)
-        self._schema.declare_kinds(place, list(dict.fromkeys(kind for kind, _ in kinds)))
-        lacked = self._declare_members(place, hints)
-        members = [
-            self._added(LenientEnum(place, hint.origin, lacked))
-            if lacked and _has_fallback(hint.origin)
-            else self._member(place, hint, example)
-            for hint in hints
-        ]
+        members = [self._as_stored(place, member) for member in declared.members]
+        if any(member.plain in self._containers for member in members):  # a recursive alias
+            members = [ANY]
+        if [is_json_value(it.plain) for it in members if it.form != "nil"] == [True]:
+            self._schema.declare_kinds(place, list(_JSON_KINDS))
+            return self._added(Anything(place), declared)
+        if is_ambiguous(map(_form_of, members)) or self._would_share_fields(place, members):
+            return self._added(self._labeled_union(place, members, example), declared)
+        self._schema.declare_kinds(place, list(dict.fromkeys(map(_kind_of, members))))
+        lacked = self._declare_members(place, members)
+        shapes = [self._member(place, member, example, lacked) for member in members]
         if self._schema.stored.places[place].later_kinds:  # a stored int may be read as a float
-            for member in members:
-                member.is_canonical = False
-        return members[0] if len(members) == 1 else self._added(Union(place, members))
+            for shape in shapes:
+                shape.is_canonical = False
+        if len(shapes) == 1:
+            return shapes[0]
+        union = Union(place, shapes)
+        union.is_native = not (isinstance(declared, UnionType) and declared.breaks_msgspec)
+        return self._added(union, declared)
 
-    def _labeled_union(self, place: str, hints: list[Alternative], example: Any) -> Shape:
-        members: dict[str, Shape] = {}
-        for hint in hints:
-            label = getattr(hint.origin, "__name__", "value")
-            while label in members:
-                label += "+"
-            members[label] = self._shape(f"{place}({label})", _annotation_of(hint), example)
-        self._schema.declare_kinds(place, [f"a type named {label}" for label in members])
-        return self._added(LabeledUnion(place, members))
+    def _as_stored(self, place: str, member: Type) -> Type:
+        """Return the type as which the values of a type are stored at a place."""
+        config = getattr(self._enclosing[-1].kind, "model_config", {}) if self._enclosing else {}
+        if isinstance(member, ChoiceType) and member.is_enum and config.get("use_enum_values"):
+            return describe(cast("Any", Literal)[tuple(each.value for each in member.cls)])
+        kinds = self._stored_kinds(place)
+        if member.cls is FROZEN_DICT and any(kind.endswith("frozendict") for kind in kinds):
+            # 0.12.0 did not know this class, and stored it as Pydantic's JSON.
+            return Type(Alternative(member.plain, ()), member.cls, in_model=True)
+        return member
 
-    def _declare_members(self, place: str, hints: list[Alternative]) -> set[str]:
+    def _would_share_fields(self, place: str, members: list[Type]) -> bool:
+        """Whether a union has a row and a record, for which the schema has only one place."""
+        both = {"row", "record"}
+        is_stored = both.issubset(self._stored_kinds(place))  # by 0.12.0, if their fields agree
+        return both.issubset(map(_kind_of, members)) and not is_stored
+
+    def _stored_kinds(self, place: str) -> list[str]:
+        stored = self._schema.stored.places.get(place)
+        return [] if stored is None else stored.first_kinds + stored.later_kinds
+
+    def _labeled_union(self, place: str, members: list[Type], example: Any) -> Shape:
+        names = [getattr(origin_of(member.plain), "__name__", "value") for member in members]
+        labeled = zip(unique_labels(names), members, strict=True)
+        shapes = {label: self._shape(f"{place}({label})", it, example) for label, it in labeled}
+        self._schema.declare_kinds(place, [f"a type named {label}" for label in shapes])
+        return LabeledUnion(place, shapes)
+
+    def _declare_members(self, place: str, types: list[Type]) -> set[str]:
         members: dict[str, str] = {}
         removed: set[str] = set()
-        for hint in hints:
-            if hint.origin is Literal:
-                values = [getattr(value, "value", value) for value in get_args(hint.plain)]
+        for choice in (each for each in types if isinstance(each, ChoiceType)):
+            if choice.is_enum:
+                members |= {name: repr(it.value) for name, it in choice.cls.__members__.items()}
+                removed |= removed_from(choice.cls)
+            else:
+                values = [getattr(value, "value", value) for value in choice.choices]
                 members |= {str(value): repr(value) for value in values if value is not None}
-            elif _is_enum(hint.origin):
-                members |= {name: repr(it.value) for name, it in hint.origin.__members__.items()}
-                removed |= removed_from(hint.origin)
         return self._schema.declare_members(place, members, removed) if members else set()
 
-    def _added[S: Shape](self, shape: S) -> S:
+    def _added[S: Shape](self, shape: S, declared: Type) -> S:
+        shape.declared = declared
         self._shapes.append(shape)
         return shape
 
-    def _member(self, place: str, hint: Alternative, example: Any) -> Shape:
-        if hint.origin in _CONTAINERS:
-            self._containers.append(hint.plain)
-            container = self._container(place, hint, example)
+    def _member(self, place: str, member: Type, example: Any, lacked: set[str]) -> Shape:
+        if isinstance(member, CompositeType):
+            return self._record(place, member, example)
+        shape: Shape
+        if isinstance(member, TupleType):
+            items = [self._shape(f"{place}[{at}]", item) for at, item in enumerate(member.parts)]
+            shape = Tuple(place, items, repeats=False)
+        elif isinstance(member, ContainerType):
+            self._containers.append(member.plain)
+            shape = self._container(place, member, example)
             self._containers.pop()
-            return self._added(container)
-        if hint.origin is tuple:
-            return self._added(self._tuple(place, hint))
-        description = describe(hint.origin)
-        if description is None:
-            return self._added(_scalar(place, hint))
-        return self._record(place, hint.plain, description, example)
-
-    def _tuple(self, place: str, hint: Alternative) -> Shape:
-        if _repeats(hint):
-            return Tuple(place, [self._shape(f"{place}[]", hint.argument(0))], repeats=True)
-        arguments = enumerate(get_args(hint.plain))
-        items = [self._shape(f"{place}[{index}]", item) for index, item in arguments]
-        return Tuple(place, items, repeats=False)
-
-    def _container(self, place: str, hint: Alternative, example: Any) -> Container:
-        kind = _CONTAINERS[hint.origin]
-        shape: Container
-        if kind in {list, deque}:
-            is_deque = isinstance(example, deque)
-            item = self._shape(f"{place}[]", hint.argument(0))
-            shape = ListShape(place, deque if is_deque else kind, item)
-            shape.maxlen = getattr(example, "maxlen", None)
-            shape.is_canonical = shape.kind is list
-        elif kind in {set, frozenset}:
-            key = self._shape(f"{place}.keys()", hint.argument(0))
-            shape = SetShape(place, kind, key, self._shape(f"{place}[key]", None))
+        elif is_datetime(member):
+            shape = Moment(place, member.annotation, member.cls, is_key=self._is_in_key)
         else:
-            shape = self._dict(place, hint, example)
-        for meta in hint.marks:
-            if isinstance(meta, Meta):
-                shape.min_length = meta.min_length or shape.min_length
-                shape.max_length = shape.max_length if meta.max_length is None else meta.max_length
+            shape = _without_parts(place, member, lacked)
+        return self._added(shape, member)
+
+    def _container(self, place: str, declared: ContainerType, example: Any) -> Shape:
+        shape: Container
+        if declared.cls is tuple:
+            return Tuple(place, [self._shape(f"{place}[]", declared.item)], repeats=True)
+        if isinstance(declared, MappingType):
+            shape = self._dict(place, declared, example)
+        elif declared.cls in _SETS:
+            key = self._key(place, declared)
+            shape = SetShape(place, declared.cls, key, self._shape(f"{place}[key]", describe(None)))
+        else:
+            kind = deque if isinstance(example, deque) else declared.cls
+            shape = ListShape(place, kind, self._shape(f"{place}[]", declared.item))
+            shape.maxlen = getattr(example, "maxlen", None)
+            shape.is_canonical = kind is list
+        shape.min_length, shape.max_length = declared.lengths
         return shape
 
-    def _dict(self, place: str, hint: Alternative, example: Any) -> DictShape:
-        kind = _CONTAINERS[hint.origin]
-        item_type = int if kind is Counter else hint.argument(1)
+    def _key(self, place: str, container: ContainerType) -> Shape:
+        was_in_key = self._is_in_key
+        self._is_in_key = True
+        key = self._shape(f"{place}.keys()", container.parts[0])
+        self._is_in_key = was_in_key
+        return key
+
+    def _dict(self, place: str, declared: MappingType, example: Any) -> DictShape:
+        kind = declared.cls
         if kind is dict and example.__class__ in _DICTS:
             kind = example.__class__
         factory = getattr(example, "default_factory", None)
-        has_example = factory is not None and _has_parts(item_type)
-        key = self._shape(f"{place}.keys()", hint.argument(0))
-        item = self._shape(
-            f"{place}[key]", item_type, factory() if factory and has_example else None
-        )
+        key = self._key(place, declared)
+        item_example = factory() if factory and _has_parts(declared.item) else None
+        item = self._shape(f"{place}[key]", declared.item, item_example)
         shape = DictShape(place, kind, key, item)
         if kind is defaultdict:
             shape.factory = factory or _factory_of(item)
         return shape
 
-    def _record(self, place: str, annotation: Any, description: RecordClass, example: Any) -> Shape:
+    def _record(self, place: str, declared: CompositeType, example: Any) -> Shape:
+        description = declared.composite
         if description.tag is not None:
             place = f"{place}({description.tag[1]})"
-        place = self._describing_place(place, annotation)
-        if (place, annotation) in self._records:
-            return self._records[place, annotation]
+        place = self._describing_place(place, declared.plain)
+        key = place, declared.plain, self._is_in_key
+        if key in self._records:
+            return self._records[key]
         if len(self._enclosing) > _MAX_DEPTH:
             raise MisuseError(f"the type of {place:.100} is nested too deeply: flatten it")
-        record = self._added(RecordShape(place, annotation, description))
-        self._records[place, annotation] = record
+        record = self._added(RecordShape(place, declared.plain, description), declared)
+        self._records[key] = record
         outer_containers = self._containers
         self._containers = []
         self._enclosing.append(record)
-        self._define(record, example if example.__class__ is record.kind else None)
+        self._define(record, declared, example if example.__class__ is record.kind else None)
         self._enclosing.pop()
         self._containers = outer_containers
         return record
@@ -258,25 +261,23 @@ class Builder:
             stored.recursions.setdefault(place, self._recursive[annotation])
         return stored.recursions.get(place, place)
 
-    def _define(self, record: RecordShape, example: Any) -> None:
+    def _define(self, record: RecordShape, declared: CompositeType, example: Any) -> None:
         description = record.description
         owner = description.cls.__name__
         removed = removed_from(description.cls)
-        names = [stored_name(each.encoded_name, each.annotation) for each in description.fields]
-        hints = [
-            (name, each.annotation) for name, each in zip(names, description.fields, strict=True)
-        ]
+        names = [each.stored_name for each in declared.fields]
+        hints = [(each.stored_name, each.declared.annotation) for each in declared.fields]
         stored, added = self._schema.declare_fields(record.place, owner, hints, removed)
         steps = _steps_of(description, list(stored))
-        given = type_arguments(record.annotation)
         fields: list[Field] = []
-        for name, declared in zip(names, description.fields, strict=True):
-            annotation = substituted(declared.annotation, given)
-            default = _constant_default(declared, annotation)
-            initial = getattr(example, declared.name, None) if default is NODEFAULT else default
-            shape = self._shape(f"{record.place}.{name}", annotation, initial)
-            fields.append(Field(declared.name, steps[name], shape, declared, None))
-            if description.omits_defaults or since_in(annotation) > 1:
+        for name, each in zip(names, declared.fields, strict=True):
+            default = _constant_default(each)
+            initial = (
+                getattr(example, each.declared.name, None) if default is NODEFAULT else default
+            )
+            shape = self._shape(f"{record.place}.{name}", each.type, initial)
+            fields.append(Field(each.declared.name, steps[name], shape, each.declared, None))
+            if description.omits_defaults or since_in(each.annotation) > 1:
                 stored[name].may_be_absent = True
             settle = partial(_settle_default, record, len(fields) - 1, stored[name], default)
             self._defaults.append(partial(settle, is_new=name in added))
@@ -297,25 +298,20 @@ class Builder:
         record.define(fields, unknown)
 
 
-def stored_name(name: str, annotation: Any) -> str:
-    """Return the name under which an attribute or field is stored."""
-    mark = mark_in(annotation, StoredAs)
-    return name if mark is None else mark.name
-
-
-def _steps_of(description: RecordClass, names: list[str]) -> dict[str, Step]:
+def _steps_of(description: Composite, names: list[str]) -> dict[str, Step]:
     if not description.is_positional:
         return {name: encode(name) for name in names}
     first = 0 if description.tag is None else 1
     return {name: index for index, name in enumerate(names, first)}
 
 
-def _constant_default(declared: Declared, annotation: Any) -> Any:
+def _constant_default(field: descriptions.Field) -> Any:
     """Return NODEFAULT if there is none. A factory of scalars, such as `uuid4`, is never called."""
-    factory: Any = declared.factory
+    factory: Any = field.declared.factory
     if factory is None:
-        return declared.default
-    return factory() if factory in _KINDS or _has_parts(annotation) else NODEFAULT
+        return field.declared.default
+    is_constant = isinstance(factory, type) and isinstance(describe(factory), ScalarType)
+    return factory() if is_constant or _has_parts(field.type) else NODEFAULT
 
 
 def _settle_default(
@@ -345,102 +341,50 @@ def _settle_default(
             record.is_native = False  # msgspec would give one default object to all records
 
 
-def _kind_of(hint: Alternative) -> tuple[str, str]:
-    """Return the kind of a type in the schema, and the form of its encoding."""
-    origin = hint.origin
-    if origin in _KINDS:
-        return _KINDS[origin]
-    if origin in _CONTAINERS:
-        return ("list", "array") if _CONTAINERS[origin] in {list, deque} else ("dict", "map")
-    if origin is tuple:
-        return "list" if _repeats(hint) else f"tuple of {len(get_args(hint.plain))}", "array"
-    if origin is Literal or _is_enum(origin):
-        form = _class_of_choice(hint).__name__
-        return f"{form} choice", f"{form} choice"
-    description = describe(origin)
-    if description is None:
-        return getattr(origin, "__name__", str(origin)), "str"
-    kind, form = ("row", "array") if description.is_positional else ("record", "map")
-    if description.tag is None:
-        return kind, form
-    return f"{kind} named {description.tag[1]}", f"tagged {form}"
+def _kind_of(declared: Type) -> str:
+    """Return the name of a type in the schema."""
+    match declared:
+        case AnyType() if declared.cls is object:
+            return "Any"
+        case ChoiceType():
+            return declared.form
+        case ContainerType():
+            return "dict" if _form_of(declared) == "map" else "list"
+        case TupleType():
+            return f"tuple of {len(declared.parts)}"
+        case CompositeType(composite=composite):
+            kind = "row" if composite.is_positional else "record"
+            return kind if composite.tag is None else f"{kind} named {composite.tag[1]}"
+        case _:
+            name: str = getattr(declared.cls, "__name__", str(declared.cls))
+            return _KINDS.get(name, name)
 
 
-def _is_ambiguous(kinds: list[tuple[str, str]]) -> bool:
-    """Whether the encoding of one member of a union could be read as another."""
-    forms = Counter(form for _, form in kinds if form != "nil")
-    if "any" in forms and len(forms) > 1:
-        return True
-    if "str choice" in forms and any(kind != form == "str" for kind, form in kinds):
-        return True
-    for form in ("map", "array"):
-        if form in forms and f"tagged {form}" in forms:
-            return True
-    return any(forms[form] > 1 for form in ("map", "array", "str", "bytes"))
+def _form_of(declared: Type) -> str:
+    """In the state, a set is a map, so that a change can name one item."""
+    return "map" if declared.cls in _SETS else declared.form
 
 
-def _scalar(place: str, hint: Alternative) -> Shape:
-    origin = hint.origin
-    annotation = _annotation_of(hint)
-    if origin is Any or origin is object:
-        return Anything(place, Any, object)
-    if origin is bytearray:
-        return ByteArray(place, annotation, bytearray)
-    if origin not in _KINDS and origin is not Literal and not _is_enum(origin):
-        return _adapted(place, hint.plain)
-    shape = Shape(place, annotation, _class_of_choice(hint) if origin is Literal else origin)
-    shape.is_exact = shape.kind not in _INEXACT
-    if annotation in SCALARS:
-        shape.verbatim = annotation
+def _without_parts(place: str, declared: Type, lacked: set[str]) -> Shape:
+    if isinstance(declared, AnyType) and declared.cls is object:
+        return Anything(place)
+    if isinstance(declared, ChoiceType) and declared.is_enum:
+        return EnumShape(place, declared.cls, lacked)
+    if isinstance(declared, TextType):
+        return Text(place, declared.cls)
+    if not isinstance(declared, ScalarType | ChoiceType):
+        return Adapted(place, declared.plain)
+    if declared.cls is bytearray:
+        return ByteArray(place, declared.annotation, bytearray)
+    shape = Shape(place, declared.annotation, declared.cls)
+    shape.is_exact = declared.cls.__name__ not in _INEXACT
+    if shape.annotation in SCALARS:
+        shape.verbatim = shape.annotation
     return shape
 
 
-def _adapted(place: str, annotation: Any) -> Shape:
-    pydantic = sys.modules.get("pydantic")
-    if pydantic is not None:
-        with suppress(pydantic.PydanticUserError):
-            return Adapted(place, annotation, pydantic.TypeAdapter(annotation))
-    raise MisuseError(f"{place} cannot store a {annotation}: use a dataclass or a built-in type")
-
-
-def _annotation_of(hint: Alternative) -> Any:
-    constraints = [mark for mark in hint.marks if isinstance(mark, Meta)]
-    return cast("Any", Annotated)[hint.plain, *constraints] if constraints else hint.plain
-
-
-def _is_enum(origin: object) -> bool:
-    return isinstance(origin, type) and issubclass(origin, Enum)
-
-
-def _has_fallback(origin: Any) -> bool:
-    """Whether this is an enum that defines `_missing_`."""
-    return _is_enum(origin) and origin._missing_.__module__ != Enum.__module__
-
-
-def _class_of_choice(hint: Alternative) -> type:
-    """Return the class of the stored values of an enum or a literal."""
-    members = get_args(hint.plain) if hint.origin is Literal else hint.origin.__members__.values()
-    values = [getattr(member, "value", member) for member in members]
-    return next((value.__class__ for value in values if value is not None), NoneType)
-
-
-def _stores_enum_values(cls: type) -> bool:
-    return bool(getattr(cls, "model_config", {}).get("use_enum_values"))
-
-
-def _values_of_enum(hint: Alternative) -> Alternative:
-    if not _is_enum(hint.origin):
-        return hint
-    return Alternative(cast("Any", Literal)[tuple(member.value for member in hint.origin)], ())
-
-
-def _repeats(hint: Alternative) -> bool:
-    return hint.plain is tuple or ... in get_args(hint.plain)
-
-
-def _has_parts(annotation: Any) -> bool:
-    forms = {_kind_of(hint)[1] for hint in alternatives(annotation)}
-    return any(form.endswith(("map", "array")) for form in forms)
+def _has_parts(declared: Type) -> bool:
+    return any(member.form.endswith(("map", "array")) for member in declared.members)
 
 
 def _factory_of(item: Shape) -> Callable[[], Any] | None:

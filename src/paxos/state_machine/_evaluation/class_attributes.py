@@ -16,7 +16,7 @@ from types import MethodWrapperType, SimpleNamespace
 from typing import Any, Final
 
 from paxos.errors import MisuseError
-from paxos.state_machine._evaluation.descriptions import cached_properties
+from paxos.state_machine._types.composites import cached_properties
 from paxos.state_machine._types.contents import SCALARS, Contents, class_of, is_mutable
 
 FREE_ITEMS: Final = 1000

@@ -12,7 +12,9 @@ from paxos.errors import MisuseError
 from paxos.state_machine._evaluation.key_index import KeyIndexes
 from paxos.state_machine._evaluation.shapes import Seen, Shape, View, encode
 from paxos.state_machine._tree.nodes import NIL, Node, array_of, entries_of, items_of, map_of
+from paxos.state_machine._types.builtin_types import FROZEN_DICT
 from paxos.state_machine._types.codecs import INVALID
+from paxos.state_machine._types.equality import is_exact_copy
 
 _BOUND: Final = 1
 """The MessagePack extension type that holds a deque's `maxlen`."""
@@ -51,6 +53,15 @@ class Keyed(Container):
     plain_key: type | None = None
     """A class of keys that msgspec encodes just as they are stored."""
 
+    @property
+    def is_frozen(self) -> bool:
+        """Whether this is a frozenset or a frozendict."""
+        return self.kind in (frozenset, FROZEN_DICT)
+
+    @property
+    def finds_instants(self) -> bool:
+        return any(shape.has_datetimes for shape in self.key.reachable())
+
     def finish(self) -> None:
         super().finish()
         key = self.key
@@ -72,7 +83,7 @@ class Keyed(Container):
                 stored = self.key.decode(self.key.encode(convert(key)))
             except INVALID:
                 continue
-            if stored == key:
+            if stored == key or is_exact_copy(key, stored):
                 return self.key.encode(stored)
         return None
 
@@ -80,6 +91,8 @@ class Keyed(Container):
         """Refuse a key that would be read back as another, under which nobody would look."""
         shape = self.key
         shape.inspect_all(keys, seen)
+        if shape.has_datetimes and len(set(map(shape.encode, keys))) < len(keys):
+            raise self.misfit(keys, "two of its keys are the same instant")
         if shape.is_exact and not {shape.kind}.issuperset(map(type, keys)):
             for key in keys:
                 if self.encode_key(key) is None:
@@ -92,7 +105,7 @@ class Keyed(Container):
 
 
 class DictShape(Keyed):
-    """A dict, `defaultdict`, `Counter` or `OrderedDict`."""
+    """A dict, `frozendict`, `defaultdict`, `Counter` or `OrderedDict`."""
 
     factory: Callable[[], Any] | None = None
 
@@ -102,6 +115,7 @@ class DictShape(Keyed):
         self.item = item
         self.parts = (key, item)
         self.is_native = kind is dict
+        self.is_mutable = not self.is_frozen
 
     def make(self, contents: Iterable[Any] = ()) -> Any:
         if self.kind is defaultdict:
@@ -122,7 +136,8 @@ class DictShape(Keyed):
         return self._check_distinct(self.make(zip(keys, values, strict=True)), entries)
 
     def inspect(self, value: Any, seen: Seen) -> None:
-        self.claim(value, seen)
+        if type(value) is not FROZEN_DICT:
+            self.claim(value, seen)
         is_view = isinstance(value, View)
         if (value._kind if is_view else value.__class__) is not dict:  # pyright: ignore[reportPrivateUsage] - hidden from users
             self._check_kind(value)
@@ -136,7 +151,7 @@ class DictShape(Keyed):
 
     def _check_kind(self, value: Any) -> None:
         kind: type = value.__class__
-        if not issubclass(kind, dict):
+        if not issubclass(kind, dict | FROZEN_DICT):
             raise self.misfit(value)
         if kind is OrderedDict and self.is_native and _was_reordered(value):
             raise self.misfit(value, "it would lose its order")
@@ -155,7 +170,8 @@ class DictShape(Keyed):
         code = getattr(own, "__code__", None)
         if code is not None and code is getattr(factory, "__code__", None) and not own.__closure__:
             return True
-        return self.item.checked(self.item.encode(factory())) == self.item.encode(own())
+        default = factory()
+        return self.item.checked(default, self.item.encode(default)) == self.item.encode(own())
 
 
 class SetShape(Keyed):

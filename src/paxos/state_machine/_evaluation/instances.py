@@ -10,9 +10,9 @@ from typing import Any, Final, NoReturn
 
 from paxos.errors import MisuseError
 from paxos.state_machine._declarations.running import DISGUISED_AS, RUNNING
-from paxos.state_machine._evaluation.descriptions import cached_properties
 from paxos.state_machine._evaluation.shapes import length_of
 from paxos.state_machine._evaluation.without_views import without_views
+from paxos.state_machine._types.composites import cached_properties
 
 _SLOTS: Final = (RUNNING,)
 """`vars` must show only the user's attributes."""

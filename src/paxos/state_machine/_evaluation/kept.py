@@ -10,10 +10,10 @@ from sys import getrefcount, maxsize
 from typing import Any, Final
 
 from paxos.errors import MisuseError
-from paxos.state_machine._evaluation.descriptions import cached_properties
 from paxos.state_machine._evaluation.execution import Execution
 from paxos.state_machine._evaluation.records import RecordShape
 from paxos.state_machine._evaluation.shapes import Seen, Shape, View
+from paxos.state_machine._types.composites import cached_properties
 from paxos.state_machine._types.contents import Contents
 
 MAX_OBJECTS: Final = 256

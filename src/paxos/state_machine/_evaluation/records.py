@@ -9,7 +9,6 @@ from msgspec import NODEFAULT, UNSET, Raw, ValidationError, msgpack
 
 from paxos.codec._decoders import msgpack_decoder
 from paxos.errors import MisuseError
-from paxos.state_machine._evaluation.descriptions import Declared, RecordClass, cached_properties
 from paxos.state_machine._evaluation.overwritten import assigned_attributes, check_not_overwritten
 from paxos.state_machine._evaluation.shapes import Anything, Seen, Shape, encode
 from paxos.state_machine._tree.nodes import (
@@ -22,6 +21,7 @@ from paxos.state_machine._tree.nodes import (
     map_of,
 )
 from paxos.state_machine._types.cached import cached_property
+from paxos.state_machine._types.composites import Composite, Declared, cached_properties
 from paxos.state_machine._types.models import without_parameters
 
 type Step = bytes | int
@@ -69,14 +69,14 @@ class RecordShape(Shape):
 
     has_records = True
 
-    def __init__(self, place: str, annotation: Any, description: RecordClass) -> None:
+    def __init__(self, place: str, annotation: Any, description: Composite) -> None:
         super().__init__(place, annotation, dict if description.is_dict else description.cls)
         self.description = description
         self.fields: list[Field] = []
         self.unknown: dict[Step, Unknown] = {}
         self.is_mutable = not description.is_frozen
         self.is_model = description.is_model
-        self.has_extras = self.is_model and self.kind.model_config.get("extra") == "allow"
+        self.has_extras = description.has_extras
         self.keeps_origin = False
         self._tag = description.encoded_tag
         self._get: Callable[[Any, str], Any] = _item if description.is_dict else getattr
@@ -84,7 +84,7 @@ class RecordShape(Shape):
         self._attributes = self._names | cached_properties(description.cls)
         self._has_dict = description.cls.__dictoffset__ != 0 and not description.is_dict
         self._has_private = self.is_model and bool(self.kind.__private_attributes__)
-        self._extra = Anything(f"an extra field of {place}", Any, object)
+        self._extra = Anything(f"an extra field of {place}")
         self._extra.finish()
         self._post_init = description.post_init or _model_post_init(description)
         assigned = assigned_attributes(description.cls) if self._post_init else set[str]()
@@ -114,7 +114,7 @@ class RecordShape(Shape):
         is_special = self.keeps_origin or self.has_extras or self._tag or self.kind is dict
         if self.is_native or is_special or not has_plain_names:
             return
-        self._foreign = [field for field in self.fields if field.shape.encode is not encode]
+        self._foreign = [field for field in self.fields if not field.shape.uses_msgspec]
         types = {field.name: field.shape.annotation for field in self.fields}
         types |= {field.name: Raw for field in self._foreign}
         fields = cast("Any", TypedDict)(self.kind.__name__, types, total=False)
@@ -331,7 +331,7 @@ def check_unknown_fields(origins: dict[int, Decoded], seen: Seen) -> None:
                 )
 
 
-def _model_post_init(description: RecordClass) -> Callable[[Any], object] | None:
+def _model_post_init(description: Composite) -> Callable[[Any], object] | None:
     def model_post_init(model: Any) -> None:
         model.model_post_init(None)
 

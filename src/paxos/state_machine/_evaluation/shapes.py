@@ -5,8 +5,10 @@ docstring of its shape says otherwise. A *native* shape leaves its whole value t
 several times faster. The others take it apart in Python, and yield the same bytes.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import datetime
+from enum import Enum
+from importlib import import_module
 from operator import length_hint
 from typing import Any, ClassVar, Final, cast
 
@@ -15,8 +17,14 @@ from msgspec import ValidationError, msgpack
 from paxos.codec._decoders import msgpack_decoder
 from paxos.errors import MisuseError
 from paxos.state_machine._tree.nodes import Node, array_of, items_of
-from paxos.state_machine._types.builtin_types import as_base_class, as_builtin_number
+from paxos.state_machine._types.builtin_types import as_base_class, as_builtin_number, is_text_class
+from paxos.state_machine._types.codecs import INVALID
 from paxos.state_machine._types.contents import SCALARS
+from paxos.state_machine._types.descriptions import ANY, Type
+from paxos.state_machine._types.equality import are_equal
+from paxos.state_machine._types.reading import load
+from paxos.state_machine._types.round_trip import check_round_trip
+from paxos.state_machine._types.writing import keeping_offsets, with_offset
 
 type Seen = dict[int, tuple[Any, Shape]]
 """The objects that a command leaves in the state, by ID, each before those that it contains."""
@@ -72,6 +80,13 @@ class Shape:
     is_mutable = False
     has_records = False
     has_containers = False
+    has_datetimes = False
+
+    has_offsets = False
+    """Whether it has a datetime outside of keys, which keeps its offset."""
+
+    has_instant_keys = False
+    """Whether it has keys with a datetime. Only a view finds them in the hour that repeats."""
 
     is_exact = True
     """Whether equal values have equal encodings. Only such keys can be looked up as bytes."""
@@ -87,6 +102,9 @@ class Shape:
 
     verbatim: type | None = None
     """A class whose instances always fit, and are read back exactly as they were written."""
+
+    declared: Type = ANY
+    _checks_floats = False
 
     def __init__(self, place: str, annotation: Any, kind: Any) -> None:
         self.place = place
@@ -122,9 +140,27 @@ class Shape:
         self.is_mutable = any(shape.is_mutable for shape in shapes)
         self.has_records = any(shape.has_records for shape in shapes)
         self.has_containers = any(shape.has_containers for shape in shapes)
-        self.is_inspected = self.is_mutable or self.has_records or self.has_containers
+        self.has_datetimes = any(shape.has_datetimes for shape in shapes)
+        self.has_offsets = any(shape.has_offsets for shape in shapes)
+        self.has_instant_keys = any(shape.finds_instants for shape in shapes)
+        has_inspected = any(shape.is_inspected for shape in shapes)
+        self.is_inspected = (
+            has_inspected or self.is_mutable or self.has_records or self.has_containers
+        )
+        derives_fields = any(each.composite.post_init for each in self.declared.composites)
+        self._checks_floats = not derives_fields and any(shape.kind is float for shape in shapes)
         if self.is_native:
             self._use_msgspec()
+
+    @property
+    def finds_instants(self) -> bool:
+        """Whether this very shape has keys with a datetime."""
+        return False
+
+    @property
+    def uses_msgspec(self) -> bool:
+        """Whether msgspec decodes the whole value."""
+        return self._decode_array is not None
 
     def _use_msgspec(self) -> None:
         try:
@@ -134,7 +170,10 @@ class Shape:
             if not self.parts:
                 raise MisuseError(f"{self.place} cannot be stored: {error}") from error
         else:
-            self.encode = encode
+            self.encode = self._native_encoder()
+
+    def _native_encoder(self) -> Callable[[Any], bytes]:
+        return keeping_offsets(self.declared, encode, self._encode) if self.has_offsets else encode
 
     def _encode(self, value: Any) -> bytes:
         raise NotImplementedError
@@ -148,15 +187,27 @@ class Shape:
             return list(map(self.decode, leaves))
         return self._decode_array(array_of(leaves))
 
-    def checked(self, data: bytes) -> bytes:
-        """Return what a read of these bytes will find. Raises an error if they do not fit."""
-        normal = self.encode(self.decode(data))
+    def checked(self, value: object, data: bytes) -> bytes:
+        """Return what a read of a value's bytes will find. Raises an error if it does not fit."""
+        decoded = self.decode(data)
+        normal = self.encode(decoded)
+        if normal != data and self._checks_floats:
+            if are_equal(value, decoded):
+                return normal
+            check_round_trip(value, decoded, self.declared)  # a float may have rounded an int
         if normal != data and self.encode(self.decode(normal)) != normal:
             raise MisuseError(
                 f"each read would change {self.place}, because `__post_init__` runs again: set "
                 "the field only if it is empty, or use a `default_factory`"
             )
         return normal
+
+    def check_intact(self, value: object) -> None:
+        """Raise `MisuseError` if a value would be read back as something else."""
+        try:
+            check_round_trip(value, self.decode(self.encode(value)), self.declared)
+        except INVALID as error:
+            raise self.misfit(value, error) from None
 
     def of_value(self, value: object) -> Shape:
         """Return the shape of this particular value."""
@@ -206,21 +257,40 @@ class ByteArray(Shape):
     """The only mutable type without parts."""
 
     is_mutable = True
+    is_exact = False
 
     def inspect(self, value: Any, seen: Seen) -> None:
         if type(value) is bytearray:
             self.claim(value, seen)
 
 
-class LenientEnum(Shape):
-    """An enum whose `_missing_` would replace a member that only other releases have."""
+class Moment(Shape):
+    """A datetime. One with an offset is ISO 8601 text, unless it is in a key."""
 
-    is_native = False
+    has_datetimes = True
 
-    def __init__(self, place: str, cls: type, lacked: set[str]) -> None:
+    def __init__(self, place: str, annotation: Any, kind: Any, *, is_key: bool) -> None:
+        super().__init__(place, annotation, kind)
+        self.has_offsets = not is_key
+
+    def _native_encoder(self) -> Callable[[Any], bytes]:
+        return self._encode if self.has_offsets else encode
+
+    def _encode(self, value: Any) -> bytes:
+        return encode(with_offset(value))
+
+
+class EnumShape(Shape):
+    """An enum. `lacked` has the `repr` of each value that only other releases have."""
+
+    is_inspected = True
+
+    def __init__(self, place: str, cls: Any, lacked: set[str]) -> None:
         super().__init__(place, cls, cls)
         self._lacked = lacked
         self._decode_member: Callable[[bytes], Any] = msgpack_decoder(cls).decode
+        has_fallback = cls._missing_.__module__ != Enum.__module__
+        self.is_native = not (lacked and has_fallback)  # it would replace such a member
 
     def _encode(self, value: Any) -> bytes:
         return encode(value)
@@ -231,12 +301,19 @@ class LenientEnum(Shape):
             raise ValidationError(f"Invalid enum value {value}")
         return self._decode_member(data)
 
+    def inspect(self, value: Any, seen: Seen) -> None:
+        if value.__class__ is not self.kind:
+            self.check_intact(value)
+
 
 class Anything(Shape):
     """A place without a type. It holds only what MessagePack returns in the same form."""
 
     is_mutable = True
     is_exact = False
+
+    def __init__(self, place: str) -> None:
+        super().__init__(place, Any, object)
 
     def inspect(self, value: Any, seen: Seen) -> None:
         kind: type = value.__class__
@@ -251,15 +328,49 @@ class Anything(Shape):
             self.inspect_all(value.values(), seen)
 
 
+class Text(Shape):
+    """A path, an IP address or a time zone, as its `str`."""
+
+    is_native = False
+    is_exact = False
+    is_inspected = True
+
+    def __init__(self, place: str, cls: type) -> None:
+        super().__init__(place, cls, cls)
+        self.decode = msgpack_decoder(cls, dec_hook=load).decode
+        self._intact: type | None = None
+        """The class of the decoded values. For `Path`, that is `PosixPath`."""
+
+    def _encode(self, value: Any) -> bytes:
+        return encode(str(value) if is_text_class(value.__class__) else value)
+
+    def inspect(self, value: Any, seen: Seen) -> None:
+        if value.__class__ is not self._intact:
+            self.check_intact(value)
+            self._intact = self.decode(self.encode(value)).__class__
+
+
 class Adapted(Shape):
     """A type that only Pydantic knows, such as a URL. It is stored in its JSON form."""
 
     is_native = False
     is_exact = False
+    is_inspected = True
 
-    def __init__(self, place: str, annotation: Any, adapter: Any) -> None:
+    def __init__(self, place: str, annotation: Any) -> None:
         super().__init__(place, annotation, annotation)
-        self._adapter = adapter
+        pydantic = import_module("pydantic")
+        try:
+            self._adapter = pydantic.TypeAdapter(annotation)
+        except pydantic.PydanticUserError as error:
+            raise MisuseError(
+                f"{place} cannot store a {annotation}: use a dataclass or a built-in type"
+            ) from error
+
+    def inspect(self, value: Any, seen: Seen) -> None:
+        is_pydantics = value.__class__ is self.kind and self.kind.__module__.startswith("pydantic")
+        if not is_pydantics and not isinstance(value, Iterator):  # the check would exhaust it
+            self.check_intact(value)
 
     def _encode(self, value: Any) -> bytes:
         if hasattr(value, "get_secret_value"):  # its JSON form is masked

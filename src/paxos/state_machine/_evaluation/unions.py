@@ -1,15 +1,18 @@
 """The shapes of a place that can hold one of several types."""
 
 from contextlib import suppress
+from enum import Enum
 from types import NoneType
 from typing import Any, cast
 from typing import Union as TypingUnion
 
 from msgspec import ValidationError
 
-from paxos.state_machine._evaluation.shapes import Seen, Shape, encode
+from paxos.state_machine._evaluation.shapes import EnumShape, Seen, Shape, encode
 from paxos.state_machine._tree.nodes import NIL, Node, entries_of, map_of
 from paxos.state_machine._types.codecs import INVALID
+from paxos.state_machine._types.equality import are_equal
+from paxos.state_machine._types.reading import reading_order
 
 
 class Union(Shape):
@@ -18,7 +21,9 @@ class Union(Shape):
     def __init__(self, place: str, members: list[Shape]) -> None:
         annotations = tuple(member.annotation for member in members)
         super().__init__(place, cast("Any", TypingUnion)[annotations], object)
-        self.parts = sorted(members, key=lambda member: member.kind is float)  # it accepts an int
+        self.parts = sorted(members, key=lambda member: reading_order(member.kind))
+        has_enum = any(isinstance(member, EnumShape) for member in members)
+        self._may_overlap = has_enum and sum(it.kind is not NoneType for it in members) > 1
         self._by_class: dict[type, list[Shape]] = {}
         for member in self.parts:
             self._by_class.setdefault(member.kind, []).append(member)
@@ -38,7 +43,11 @@ class Union(Shape):
         return next((member for member in self.parts if member.may_be(node)), self)
 
     def _encode(self, value: Any) -> bytes:
-        return self.of_value(value).encode(value)
+        data = self.of_value(value).encode(value)
+        may_overlap = self._may_overlap and isinstance(value, Enum | str | int)
+        if may_overlap and not are_equal(self._decode(data), value):
+            raise self.misfit(value, "another member of the union has the same stored value")
+        return data
 
     def _decode(self, data: bytes) -> Any:
         if data == NIL and NoneType in self._by_class:

@@ -6,6 +6,7 @@ from operator import is_
 from typing import Any
 
 from paxos.state_machine._evaluation.shapes import View
+from paxos.state_machine._types.builtin_types import FROZEN_DICT
 from paxos.state_machine._types.contents import SCALARS, Contents, class_of
 
 
@@ -22,6 +23,8 @@ def without_views(value: Any) -> Any:
         return value
     if tuple in kind.__mro__:
         return getattr(kind, "_make", kind)(plain)
+    if kind is FROZEN_DICT:
+        return kind(zip(contents.keys, plain, strict=True))
     contents.items = plain
     duplicate = copy(value)
     contents.write_to(duplicate)

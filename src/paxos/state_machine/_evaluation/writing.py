@@ -134,7 +134,7 @@ def encoded(shape: Shape, value: Any, old: Any = None, *, is_limited: bool = Tru
         data = shape.encode(value)
         if data == old or (old is not None and not shape.is_canonical and _means(shape, old, data)):
             return old
-        data = shape.checked(data)
+        data = shape.checked(value, data)
     except MisuseError:
         raise
     except INVALID as error:

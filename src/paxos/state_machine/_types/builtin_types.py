@@ -1,9 +1,16 @@
 """Built-in equivalents of values that msgspec cannot encode, such as a subclass of `float`."""
 
+import builtins
 from collections.abc import Callable
 from numbers import Integral, Real
 from operator import index
+from types import MappingProxyType
 from typing import Any, Final
+
+FROZEN_DICT: Final[Any] = getattr(builtins, "frozendict", MappingProxyType)
+"""The lab also runs on Python 3.14, which lacks this class. There, a similar one stands in."""
+
+_TEXT_MODULES: Final = ("ipaddress", "pathlib", "zoneinfo")
 
 _COPIERS: Final[dict[str, Callable[[Any, Any], object]]] = {
     "builtins.str": lambda base, value: base.__str__(value),
@@ -23,6 +30,11 @@ _COPIERS: Final[dict[str, Callable[[Any, Any], object]]] = {
 
 The keys are names, because freezegun replaces the classes that `datetime` exports.
 """
+
+
+def is_text_class(cls: object) -> bool:
+    """Whether this is a class of paths, IP addresses or time zones, which parses its own `str`."""
+    return isinstance(cls, type) and cls.__module__.partition(".")[0] in _TEXT_MODULES
 
 
 def as_base_class(value: object) -> object:

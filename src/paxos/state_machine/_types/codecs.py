@@ -1,92 +1,228 @@
-"""Encodes the values of a class that may run once: any type of the shared objects, and more.
+"""Encodes arguments, results, jobs and the attributes of errors. Shared objects build on it.
 
-Unlike a shared object's value, a dict keeps its order.
+The rule is that a value is read back equal and with the same classes, or else it is refused.
 """
 
-from collections import Counter, OrderedDict, defaultdict, deque
+from collections import OrderedDict
 from collections.abc import Callable
+from contextlib import suppress
 from copy import deepcopy
-from functools import lru_cache, partial
-from typing import Any, Final, Literal, get_args, get_type_hints
+from functools import partial
+from typing import Any, Final
 
-import msgspec
-from msgspec import ValidationError, inspect
-from msgspec.msgpack import Ext
+from msgspec import ValidationError, msgpack
 
 from paxos.codec._decision import UNREADABLE
-from paxos.codec._decoders import msgpack_decoder, type_info
 from paxos.errors import MisuseError
-from paxos.state_machine._types.annotations import origin_of, plain_type
-from paxos.state_machine._types.encoded import Record
+from paxos.state_machine._types import layouts
+from paxos.state_machine._types.cached import cached_property
+from paxos.state_machine._types.descriptions import (
+    AnyType,
+    ChoiceType,
+    CompositeType,
+    Names,
+    Type,
+    describe,
+)
+from paxos.state_machine._types.equality import are_equal, is_exact_copy
+from paxos.state_machine._types.hints import is_json_value
 from paxos.state_machine._types.models import (
     check_pydantic_version,
     encode_any,
     is_model_class,
-    load_model,
+    to_encodable,
 )
-from paxos.state_machine._types.rewriting import (
-    CONTAINERS,
-    with_sealed_containers,
-    without_unknown_fields,
-)
-from paxos.state_machine._types.schemas import types_in
-from paxos.state_machine._types.unset_fields import without_unset_fields
-from paxos.state_machine._types.versions import VersionedCodec
+from paxos.state_machine._types.reading import Reader
+from paxos.state_machine._types.round_trip import Conversions, check_round_trip
+from paxos.state_machine._types.screens import Screen, is_datetime
+from paxos.state_machine._types.writing import Encode, Writer, keeping_offsets, needs_writer
 
 INVALID: Final = (TypeError, AttributeError, OverflowError, *UNREADABLE)
 """What encoding or decoding raises for a value that does not fit its type."""
 
-_DEFAULT_DICT: Final[type[defaultdict[Any, Any]]] = defaultdict
-_FACTORIES: Final = (list, dict, set, int, float, str, bool, deque, Counter, OrderedDict)
-_OPAQUE: Final = (inspect.CustomType, inspect.ExtType, inspect.RawType, inspect.MemoryViewType)
+INVALID_TYPE: Final = (TypeError, ValueError, NameError, NotImplementedError)
+"""What `Codec` raises for a type that is not supported."""
 
-_REMEDIES: Final = {
-    "InitVar": ". Take that argument in a class method that builds the record",
-    "more than one dataclass": ". Use subclasses of msgspec.Struct with `tag=True`",
-    "custom type": ". Make the union the type of a field in a Pydantic model",
-}
-"""What to add to an error of msgspec that has these words."""
+_SCREENED_BYTES: Final = 500
+"""For a smaller value, decoding and comparing is faster than a `Screen`."""
 
 
-class Codec[T](VersionedCodec[T]):
-    """Encodes values of one type, always in full: no field waits for its version."""
+def _checked_encodable(value: Any) -> Any:
+    plain = to_encodable(value)
+    if is_model_class(value.__class__):  # it may mask a secret, or exclude a field
+        check_round_trip(value, msgpack.decode(encode_any(plain)))
+    return plain
 
-    def __init__(self, annotation: Any) -> None:
-        """Inspect a type, which `check_type` has accepted."""
+
+_encode_untyped_models: Final = msgpack.Encoder(enc_hook=_checked_encodable).encode
+"""Checks each model where it finds one, so that a `Screen` need not search under `Any`."""
+
+
+class Codec[T]:
+    """Encodes and decodes the values of one type. Its methods raise one of `INVALID`."""
+
+    def __init__(
+        self, annotation: Any, sorted_by: Encode | None = None, *, omits_unset: bool = False
+    ) -> None:
+        """Dicts keep their order, unless `sorted_by` is an encoder that sorts them."""
         self.annotation = annotation
-        self.newest = 1
-        self.decoder = decoder_for(annotation)
-        self.decode = partial(decode_with, self.decoder)
-        classes = [origin_of(plain_type(part)) for part in parts_of(annotation)]
-        self.has_models = any(map(is_model_class, classes))
-        self._has_ordered_dicts = OrderedDict in classes
-        types = _types_of(annotation)
-        self.has_records = self.has_models or any(isinstance(each, Record) for each in types)
-        """Whether an encoded value can have fields that this type lacks."""
+        self.type = describe(annotation)
+        for each in self.type.reachable:
+            _check_supported(each)
+        composites = self.type.composites
+        self.has_models = any(each.composite.is_model for each in composites)
+        self.renames = any(map(_needs_renaming, composites))
+        """Whether the stored names of fields differ from those that `read` expects."""
 
-        self.is_plain = not self.has_records and not self._has_ordered_dicts
-        """Whether `encode_any` and `decode` need no further step."""
+        reader = Reader(self.type)
+        self.is_native = reader.is_native
+        self.read: Callable[[bytes], T] = reader.read
+        """Decodes what `dump` has returned."""
 
-    def encode(self, value: T, version: int = 0) -> bytes:
-        """Encode a value without checking its type."""
-        kind: object = type(value)
-        needs_copy = self._has_ordered_dicts or kind is OrderedDict
-        return encode_any(in_order(value) if needs_copy else value)
+        self.dump: Encode = sorted_by or (encode_any if self.has_models else _encode_untyped_models)
+        """Encodes without a check, and without `StoredAs`."""
 
-    def checked(self, value: T, *, omits_unset: bool = False) -> bytes:
-        """Encode a value. Raises one of `INVALID` if it would not be decoded intact."""
-        data = self.encode(value)
-        if omits_unset:
-            data = without_unset_fields(value, data)
-        decoded = self.decode(data)
-        if self.has_models:  # a model may mask a secret, or exclude a field
-            _check_intact(value, decoded)
-        return data
+        self.dump_key = self.dump
+        self._choose_encoders(sorts=sorted_by is not None, omits_unset=omits_unset)
+        self.is_plain = self.is_native and self.dump is self.dump_key and not composites
+        """Whether it has no fields, and msgspec needs no help with it."""
+
+    def _choose_encoders(self, *, sorts: bool, omits_unset: bool) -> None:
+        def is_special(part: Type) -> bool:
+            is_model = isinstance(part, CompositeType) and part.composite.is_model
+            return needs_writer(part) or (omits_unset and is_model)
+
+        relevant = self.type.leading_to(lambda part: is_special(part) or is_datetime(part))
+        writer = Writer(self.dump, relevant, sorts=sorts, omits_unset=omits_unset)
+        write = partial(writer.write, declared=self.type)
+        if any(map(is_special, relevant)):
+            self.dump = write
+            self.dump_key = partial(write, is_key=True)
+        elif relevant:
+            self.dump = keeping_offsets(self.type, self.dump, write)
+
+    def encode(self, value: T) -> bytes:
+        """Encode a value, unless it would be read back as something else."""
+        if type(value) is OrderedDict:
+            value = in_order(value)
+        data = self.dump(value)
+        if len(data) < _SCREENED_BYTES or not self._is_verbatim(value, data):
+            self.check(value, self.read(data))
+        return self.with_stored_names(data)
+
+    def copy(self, value: T) -> T:
+        """Return a value as it would be read back, unless that is something else."""
+        decoded = self.read(self.dump(value))
+        self.check(value, decoded)
+        return decoded
+
+    def _is_verbatim(self, value: T, data: bytes) -> bool:
+        if self._screen is None or not self._screen.passes(value):
+            return False
+        if self._has_any:
+            self.read(data)  # a key may be unhashable in its plain form
+        return True
+
+    def check(self, value: object, decoded: object) -> None:
+        """Raise `AlteredError` unless a value has come back intact."""
+        if self.has_reliable_equality:
+            if are_equal(value, decoded):
+                return
+        elif self._screen is not None and self._screen.passes(value) and not self._has_any:
+            return
+        if not is_exact_copy(value, decoded):
+            check_round_trip(value, decoded, self.type, Conversions.OUTSIDE_MODELS)
+
+    def decode(self, data: bytes) -> T:
+        """Decode a value, and skip the fields of newer code even where its class forbids them."""
+        data = self.from_any_names(data)
+        try:
+            return self.read(data)
+        except ValidationError:
+            if not data or not layouts.unknown_fields(data, self.type):
+                raise
+        return self.read(
+            layouts.rewritten(data, self.type, Names.OWN, Names.OWN, drops_unknown=True)
+        )
 
     def check_fields(self, data: bytes, decoded: T) -> None:
-        """Raise `ValidationError` if decoding has skipped a field."""
-        if self.encode(decoded) != data:
-            _check_all_fields(data, self.annotation)
+        """Raise `ValidationError` if `read` has skipped a field."""
+        own = self.dump(decoded)
+        if own != data:
+            serialized = layouts.unknown_fields(own, self.type) if self.has_models else []
+            for name in layouts.unknown_fields(data, self.type):
+                if name not in serialized:
+                    raise ValidationError(f"Object contains unknown field `{name}`")
+
+    def with_stored_names(self, data: bytes) -> bytes:
+        """Apply `StoredAs` to what `dump` has returned."""
+        if not self.renames:
+            return data
+        return layouts.rewritten(data, self.type, Names.OWN, Names.STORED)
+
+    def with_own_names(self, data: bytes) -> bytes:
+        """Do the reverse."""
+        if self.renames:
+            with suppress(IndexError, *UNREADABLE):  # the decoder reports malformed data
+                return layouts.rewritten(data, self.type, Names.STORED, Names.OWN)
+        return data
+
+    def differences(self, data: bytes, names: Names = Names.STORED) -> list[layouts.Difference]:
+        """Return the instances of classes in a value that lack a field, or have an unknown one."""
+        with suppress(IndexError, *UNREADABLE):  # the decoder reports malformed data
+            return list(layouts.differences(data, self.type, names))
+        return []
+
+    def from_any_names(self, data: bytes) -> bytes:
+        """Like `with_own_names`, unless the data is from a classic class, which ignores them."""
+        if not self.renames or (self.differences(data) and not self.differences(data, Names.OWN)):
+            return data
+        return self.with_own_names(data)
+
+    @cached_property
+    def has_reliable_equality(self) -> bool:
+        """Whether `==`, which is much faster than `check_round_trip`, notices every change."""
+        return all(map(_compares_everything, self.type.reachable))
+
+    @cached_property
+    def _has_any(self) -> bool:
+        return any(isinstance(each, AnyType) for each in self.type.reachable)
+
+    @cached_property
+    def _screen(self) -> Screen | None:
+        """None unless a value with exactly the declared classes is sure to be read back."""
+        if self.is_native and all(map(_is_inert, self.type.reachable)):
+            return Screen(self.type, set(self.type.reachable))
+        return None
+
+
+def codec_for(
+    annotation: Any, where: str, *, may_be_any: bool = False, omits_unset: bool = False
+) -> Codec[Any]:
+    """Return the codec for an annotation in a class. Raises `MisuseError` if there is none."""
+    try:
+        codec = Codec[Any](annotation, omits_unset=omits_unset)
+        for each in codec.type.reachable:
+            check_has_schema(each)
+    except INVALID_TYPE as error:
+        raise MisuseError(f"{where}: {error}") from error
+    untyped = [it for it in codec.type.reachable if isinstance(it, AnyType) and not it.in_model]
+    if not may_be_any and not all(is_json_value(each.plain) for each in untyped):
+        raise MisuseError(
+            f"{where}: Any, and a container without its item type, have no schema: use a concrete "
+            "type, such as `dict[str, int]`, `int | str` or a dataclass. For free-form data, use "
+            "Pydantic's `JsonValue`, or `bytes` with `msgspec.json.encode(value)`"
+        )
+    return codec
+
+
+def check_has_schema(declared: Type) -> None:
+    """Raise `TypeError` for a class that the library does not know, unless a model contains it."""
+    if type(declared) is Type and not declared.in_model:
+        raise TypeError(
+            f"{getattr(declared.cls, '__name__', declared.cls)} has no schema: use a dataclass, a "
+            "msgspec.Struct or a Pydantic model, or a concrete type such as `dict[str, int]`"
+        )
 
 
 def in_order[T](value: T) -> T:
@@ -97,186 +233,40 @@ def in_order[T](value: T) -> T:
         return value
 
 
-def _check_intact(value: object, decoded: object) -> None:
-    from paxos.state_machine._types import round_trip  # noqa: PLC0415 - only models need it
-
-    try:
-        round_trip.check_round_trip(value, decoded)
-    except round_trip.AlteredError as error:
-        raise ValueError(str(error)) from None
-
-
-def refuse_unknown_fields(data: bytes, annotation: Any) -> None:
-    """Raise `ValidationError` for a field that a type lacks, except inside `CONTAINERS`."""
-    _, unknown = without_unknown_fields(data, _info_of(annotation))
-    if unknown:
-        raise ValidationError(f"Object contains unknown field `{unknown[0]}`")
+def _check_supported(declared: Type) -> None:
+    if isinstance(declared, CompositeType):
+        name = declared.composite.cls.__name__
+        stored = [field.stored_name for field in declared.fields]
+        for repeated in {each for each in stored if stored.count(each) > 1}:
+            raise TypeError(f"two fields of {name} are stored as {repeated!r}: rename one")
+        if declared.composite.needs_arguments and not declared.in_model:
+            raise TypeError(f"{name} has an InitVar: take that argument in a class method")
+    if not declared.in_model:
+        check_pydantic_version(declared.cls)
 
 
-def _check_all_fields(data: bytes, annotation: Any) -> None:
-    refuse_unknown_fields(data, annotation)
-    decode_with(_cached(_exact_decoder, annotation), data)  # for the records inside `CONTAINERS`
+def _needs_renaming(declared: CompositeType) -> bool:
+    composite = declared.composite
+    if composite.rejects_unknown and composite.removed:
+        return True
+    return list(declared.slots[Names.OWN]) != list(declared.slots[Names.STORED])
 
 
-def decoder_for(annotation: Any) -> msgspec.msgpack.Decoder[Any]:
-    """Return a decoder that also reads models and `CONTAINERS`."""
-    return msgpack_decoder(annotation, dec_hook=_load)
-
-
-def decode_with[T](decoder: msgspec.msgpack.Decoder[T], data: bytes) -> T:
-    """Decode a value with the result of `decoder_for`."""
-    try:
-        return decoder.decode(data)
-    except ValidationError:
-        raise
-    except msgspec.DecodeError:  # perhaps only a key that is a record
-        return decoder.decode(with_sealed_containers(data, _info_of(decoder.type)))
-
-
-def decode_known[T](decoder: msgspec.msgpack.Decoder[T], data: bytes) -> T:
-    """Decode a value, and skip the fields of newer code even where its type forbids them."""
-    try:
-        return decode_with(decoder, data)
-    except ValidationError:
-        known, unknown = without_unknown_fields(data, _info_of(decoder.type))
-        if not unknown:
-            raise
-    return decode_with(decoder, known)
-
-
-def _exact_decoder(annotation: Any) -> msgspec.msgpack.Decoder[Any]:
-    return msgpack_decoder(annotation, dec_hook=partial(_load, is_exact=True))
-
-
-def _load(annotation: Any, data: object, *, is_exact: bool = False) -> object:
-    """Convert a value that msgspec has decoded without a type. This is a `dec_hook`."""
-    if origin_of(annotation) not in CONTAINERS:
-        return load_model(annotation, data)
-    stored_type = stored_form(annotation)
-    encoded = bytes(data.data) if isinstance(data, Ext) else msgspec.msgpack.encode(data)
-    items = decode_known(_cached(decoder_for, stored_type), encoded)
-    if is_exact:
-        _check_all_fields(encoded, stored_type)
-    return container_of(annotation, items)
-
-
-def container_of(annotation: Any, items: Any) -> object:
-    """Convert a value of the `stored_form` to the declared container."""
-    kind = origin_of(annotation)
-    if kind is defaultdict:
-        return defaultdict(default_factory_of(annotation), items)
-    return kind(items)
-
-
-def stored_form(annotation: Any) -> Any:
-    """Return the list or dict type as which one of `CONTAINERS` is encoded."""
-    kind = origin_of(annotation)
-    first, second = (*get_args(annotation), Any, Any)[:2]
-    if kind is deque:
-        return list[first]  # type: ignore[valid-type]  # built at run time
-    if kind is Counter:
-        second = int
-    return dict[first, second]  # type: ignore[valid-type]  # built at run time
-
-
-def factory_for(annotation: Any) -> Callable[[], Any] | None:
-    """Return what creates the empty or zero value of a type, or None if there is no such value."""
-    plain = plain_type(annotation)
-    kind = origin_of(plain)
-    if kind is defaultdict:
-        return partial(_DEFAULT_DICT, default_factory_of(plain))
-    return kind if kind in (*_FACTORIES, frozenset) else None
-
-
-def default_factory_of(annotation: Any) -> Callable[[], Any] | None:
-    """Return the factory of a `defaultdict` of this type, if no initial value gives one."""
-    value_type = plain_type(get_args(stored_form(annotation))[1])
-    is_class = isinstance(value_type, type) and value_type is not Any
-    return factory_for(value_type) or (value_type if is_class else None)
-
-
-def _info_of(annotation: Any) -> inspect.Type:
-    return _cached(type_info, annotation)
-
-
-def _cached[T](build: Callable[[Any], T], annotation: Any) -> T:
-    try:
-        hash(annotation)
-    except TypeError:
-        return build(annotation)
-    built: T = _build_once(build, annotation)
-    return built
-
-
-@lru_cache(maxsize=1024)
-def _build_once(build: Callable[[Any], Any], annotation: Any) -> Any:
-    return build(annotation)
-
-
-def parts_of(annotation: Any) -> list[Any]:
-    """Return an annotation and all those inside it, but not those of a model's fields."""
-    parts = [annotation]
-    for part in parts:  # grows during the loop
-        plain = plain_type(part)
-        arguments = () if origin_of(plain) is Literal else get_args(plain)
-        inner = [plain, *arguments, *field_hints(origin_of(plain)).values()]
-        for each in inner:
-            if not any(each is known for known in parts):
-                parts.append(each)
-    return parts
-
-
-def field_hints(cls: Any) -> dict[str, Any]:
-    """Return the annotations of a record class. Any other type has none."""
-    marks = ("__struct_fields__", "__dataclass_fields__", "__attrs_attrs__", "_fields", "__total__")
-    if not isinstance(cls, type) or not any(hasattr(cls, mark) for mark in marks):
-        return {}
-    try:
-        return _build_once(_hints_with_marks, cls)  # type: ignore[no-any-return]  # as built
-    except NameError:  # msgspec resolves these names itself
-        return {}
-
-
-def _hints_with_marks(cls: type) -> dict[str, Any]:
-    return get_type_hints(cls, include_extras=True)
-
-
-def _types_of(annotation: Any) -> list[inspect.Type]:
-    """Return msgspec's description of each type in an annotation."""
-    containers = [part for part in parts_of(annotation) if origin_of(part) in CONTAINERS]
-    annotations = [annotation, *map(stored_form, containers)]
-    return [inner for each in annotations for inner in types_in(type_info(each))]
-
-
-def check_type(annotation: Any, where: str, *, may_be_any: bool = False) -> None:
-    """Raise `MisuseError` if values of this type cannot be encoded."""
-    try:
-        for info in _types_of(annotation):
-            _check_one(info, may_be_any=may_be_any)
-        decoder_for(annotation)
-    except (TypeError, ValueError, NameError, NotImplementedError) as error:
-        remedy = next((text for cause, text in _REMEDIES.items() if cause in str(error)), "")
-        raise MisuseError(f"{where}: {error}{remedy}") from error
-    except RecursionError:
-        raise MisuseError(
-            f"{where}: a type alias cannot refer to itself here: use a recursive dataclass, or "
-            "make it the type of a field in a Pydantic model"
-        ) from None
-
-
-def _check_one(info: inspect.Type, *, may_be_any: bool) -> None:
-    if isinstance(info, inspect.AnyType) and not may_be_any:
-        raise TypeError(
-            "Any, and a container without its item type, have no schema: use a concrete type, "
-            "such as `dict[str, int]`, `int | str` or a dataclass. For free-form data, use `bytes` "
-            "with `msgspec.json.encode(value)`"
+def _compares_everything(declared: Type) -> bool:
+    """Whether `==` is known to compare the class and all fields of a value of this type."""
+    if isinstance(declared, CompositeType):
+        composite = declared.composite
+        is_tuple = tuple in composite.cls.__mro__  # it equals any other tuple
+        return composite.is_dict or (
+            composite.compares_fields and not composite.is_model and not is_tuple
         )
-    if not isinstance(info, _OPAQUE):
-        return
-    cls = getattr(info, "cls", type(info))
-    check_pydantic_version(cls)
-    if cls not in CONTAINERS and not is_model_class(cls):
-        raise TypeError(
-            f"{cls.__name__.removesuffix('Type')} has no schema: use a dataclass, a "
-            "msgspec.Struct or a Pydantic model, or a concrete type such as `dict[str, int]`"
-        )
+    if isinstance(declared, ChoiceType) and declared.is_enum:
+        return declared.cls.__eq__ is object.__eq__
+    return True
+
+
+def _is_inert(declared: Type) -> bool:
+    """Whether decoding runs none of the user's code, and checks nothing but classes."""
+    if isinstance(declared, CompositeType):
+        return declared.composite.is_native and declared.composite.post_init is None
+    return not declared.constraints

@@ -8,9 +8,12 @@ from typing import Any, Final
 from msgspec import Struct
 from msgspec.structs import force_setattr
 
+from paxos.state_machine._types.builtin_types import FROZEN_DICT
+
 SCALARS: Final = frozenset[type]({NoneType, bool, int, float, str, bytes})
 
 _COLLECTIONS: Final = (list, tuple, deque, set, bytearray)
+_DICTS: Final = (dict, FROZEN_DICT)
 _RECORD_MARKS: Final = ("__dataclass_fields__", "__attrs_attrs__", "__pydantic_fields_set__")
 _PYDANTIC_PARTS: Final = ("__pydantic_fields_set__", "__pydantic_extra__", "__pydantic_private__")
 
@@ -27,7 +30,7 @@ class Contents:
 
         self.items: list[Any] = []
         kind = class_of(value)
-        if issubclass(kind, dict):
+        if issubclass(kind, _DICTS):
             self.keys = list(value)
             self.items = list(value.values())
         elif issubclass(kind, _COLLECTIONS):

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Sequence
 from typing import Final, TypeAlias
 
-from msgspec import Raw, inspect, msgpack
+from msgspec import Raw, ValidationError, inspect, msgpack
 
 from paxos.codec._decoders import msgpack_decoder
 
@@ -48,12 +48,27 @@ def items_of(data: bytes) -> list[bytes]:
     return [bytes(item) for item in _decode_items(data)]
 
 
-def entries_of(data: bytes) -> list[tuple[bytes, bytes]]:
-    """Return the encoded keys and values of a map."""
+def parts_of(data: bytes) -> list[bytes]:
+    """Return the encoded items of an array, or the keys and values of a map in turn."""
+    if not is_map(data):
+        return items_of(data)
     body = data[_HEADER_BYTES.get(data[0], 1) :]
-    header = _header(2 * length_of(data), _SHORT_ARRAY, _ARRAY_16, _ARRAY_32)
-    items = items_of(header + body)
-    return list(zip(items[::2], items[1::2], strict=True))
+    return items_of(_header(2 * length_of(data), _SHORT_ARRAY, _ARRAY_16, _ARRAY_32) + body)
+
+
+def with_parts(data: bytes, parts: list[bytes]) -> bytes:
+    """Return a map or an array like this one, with other `parts_of`."""
+    if is_map(data):
+        return map_of(zip(parts[::2], parts[1::2], strict=True))
+    return array_of(parts)
+
+
+def entries_of(data: bytes) -> list[tuple[bytes, bytes]]:
+    """Return the encoded keys and values of a map. Raises `ValidationError` for another value."""
+    if not data or not is_map(data):
+        raise ValidationError("Expected `object`")
+    parts = parts_of(data)
+    return list(zip(parts[::2], parts[1::2], strict=True))
 
 
 def array_of(items: Sequence[bytes]) -> bytes:

@@ -11,15 +11,14 @@ from inspect import isroutine
 from typing import Any, Final, TypeAlias
 from uuid import UUID
 
-from paxos.state_machine._errors import shown
-from paxos.state_machine._types.annotations import origin_of
+from paxos.state_machine._types.builtin_types import FROZEN_DICT
 from paxos.state_machine._types.models import is_model_class, model_fields
 
 Fields: TypeAlias = dict[Any, Any]
 """The items of a dict, or the fields of a record by name."""
 
 _EXACT: Final = Context(prec=MAX_PREC, Emax=MAX_EMAX, Emin=MIN_EMIN)
-_CONTAINERS: Final[tuple[type, ...]] = (dict, list, tuple, set, frozenset, deque)
+_CONTAINERS: Final[tuple[type, ...]] = (dict, FROZEN_DICT, list, tuple, set, frozenset, deque)
 _SCALARS: Final = frozenset({int, float, str, bytes, UUID, datetime, date, time, timedelta})
 
 
@@ -36,10 +35,12 @@ def is_exact_copy(one: Any, other: Any, depth: int = 16) -> bool:
         return _have_same_keys(one, other)
     if cls is list or cls is tuple:
         return len(one) == len(other) and _are_exact_copies(one, other, depth)
-    if cls is dict:
+    if cls is dict or cls is FROZEN_DICT:
         if not _have_same_keys(one, other):
             return False
         return _are_exact_copies(one.values(), map(other.get, one), depth)
+    if cls is datetime and one.tzinfo and other.tzinfo:
+        return not one - other  # `==` fails in the hour that repeats
     read = _field_reader(cls)
     if read is None or read is dict:
         return not issubclass(cls, _CONTAINERS) and are_equal(one, other)
@@ -123,7 +124,7 @@ def fields_of(value: Any) -> Fields | None:
 @lru_cache(maxsize=1024)
 def _field_reader(cls: Any) -> Callable[[Any], Fields] | None:
     """Return the function that reads the fields of this class's instances, if they have any."""
-    if dict in cls.__mro__:
+    if issubclass(cls, dict | FROZEN_DICT):
         return dict
     if is_model_class(cls):
         return model_fields
@@ -136,15 +137,6 @@ def _field_reader(cls: Any) -> Callable[[Any], Fields] | None:
     else:
         return None
     return lambda value: {name: getattr(value, name) for name in names if hasattr(value, name)}
-
-
-def stored_name(annotation: Any) -> str:
-    """Return the name by which objects know a class. A subclass does not inherit it."""
-    cls: Any = origin_of(annotation)
-    name: object = cls.__dict__.get("__paxos_name__", cls.__name__)
-    if not isinstance(name, str):
-        raise TypeError(f"set {cls.__name__}.__paxos_name__ to a string, not {shown(name)}")
-    return name
 
 
 def canonical(value: object) -> object:

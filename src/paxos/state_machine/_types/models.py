@@ -7,15 +7,17 @@ import re
 import sys
 from collections import deque
 from contextlib import suppress
-from dataclasses import fields as dataclass_fields
-from dataclasses import is_dataclass
 from functools import lru_cache, partial
 from typing import Any, Final
 
-from msgspec import UNSET, inspect, msgpack
+from msgspec import UNSET, msgpack
 
-from paxos.codec._decoders import type_info
-from paxos.state_machine._types.builtin_types import as_base_class, as_builtin_number
+from paxos.state_machine._types.builtin_types import (
+    FROZEN_DICT,
+    as_base_class,
+    as_builtin_number,
+    is_text_class,
+)
 
 _OLDEST_PYDANTIC: Final = (2, 11)
 
@@ -25,18 +27,13 @@ _MAX_PROBLEMS: Final = 5
 _IS_ROOT: Final = "__pydantic_root_model__"
 """The attribute of every model class that says whether it is a `RootModel`."""
 
-_BY_VALUE: Final = inspect.CustomType(object)
-"""Stands for a type that msgspec cannot describe, such as a union of models. The value decides."""
+_EMPTY: Final = (list, dict, set, tuple, frozenset)
+"""The only factories that are sure to give each process the same value."""
 
 
 def is_model_class(cls: object) -> bool:
     """Whether this is a subclass of `BaseModel` in Pydantic 2."""
     return isinstance(cls, type) and hasattr(cls, _IS_ROOT)
-
-
-def is_model_type(declared: inspect.Type) -> bool:
-    """Whether this type is a model."""
-    return isinstance(declared, inspect.CustomType) and is_model_class(declared.cls)
 
 
 def is_root_model(value: object) -> bool:
@@ -55,6 +52,14 @@ def excludes(value: Any, name: object) -> bool:
         return False
     field = value.__class__.model_fields.get(name)
     return any(getattr(field, option, None) for option in ("exclude", "exclude_if"))
+
+
+def is_unset(model: Any, name: str) -> bool:
+    """Whether a field is not set, and has a constant default that was not changed in place."""
+    field = model.__class__.model_fields.get(name)
+    if not field or name in model.model_fields_set or field.default_factory not in (None, *_EMPTY):
+        return False
+    return (model.__dict__[name] == field.get_default(call_default_factory=True)) is True
 
 
 def loses_excluded_field(model: Any, name: object) -> bool:
@@ -230,7 +235,7 @@ def _encodable(value: Any) -> Any:
     else:
         return value
     known: object = value  # narrowing `value` itself would give its items an unknown type
-    if isinstance(known, dict):
+    if isinstance(known, dict | FROZEN_DICT):
         return {_encodable(key): _encodable(value[key]) for key in value}
     if isinstance(known, set | frozenset):
         return frozenset(map(_encodable, value))
@@ -238,7 +243,7 @@ def _encodable(value: Any) -> Any:
         return tuple(map(_encodable, value))
     if hasattr(value, "dtype") and (number := as_builtin_number(value)) is not value:
         return number  # Pydantic does not know the scalars of NumPy
-    return _json_form(value)
+    return str(value) if is_text_class(value.__class__) else _json_form(value)
 
 
 def _json_form(value: Any) -> Any:
@@ -254,61 +259,3 @@ def _json_form(value: Any) -> Any:
         with suppress(TypeError):  # such as a subclass of `bytes` that is not valid UTF-8
             return _encodable(to_encodable(value))
         raise
-
-
-def as_record(declared: inspect.Type, value: Any) -> tuple[inspect.Type, Any]:
-    """Describe a model as a dataclass, and a root model as its root. Other types stay as they are.
-
-    Return the type together with the part of `value` that it describes.
-    """
-    inspected: object = value  # narrowing `value` itself would give its items an unknown type
-    model_class = _model_in(declared)
-    if isinstance(declared, inspect.CustomType) and model_class is None:  # such as `_BY_VALUE`
-        if isinstance(inspected, dict):
-            return inspect.DictType(inspect.AnyType(), _BY_VALUE), value
-        if isinstance(inspected, list | tuple | deque):
-            return inspect.ListType(_BY_VALUE), value
-        if is_model_class(type(inspected)):
-            model_class = type(inspected)
-        elif is_dataclass(inspected) and not isinstance(inspected, type):
-            names = [field.name for field in dataclass_fields(inspected)]
-            by_value = tuple(inspect.Field(name, name, _BY_VALUE) for name in names)
-            return inspect.DataclassType(type(inspected), by_value), value
-    if model_class is None:
-        return declared, value
-    record = _record_type(model_class)
-    if getattr(model_class, _IS_ROOT):
-        root_type = record.fields[0].type  # a root model has only the field `root`
-        return as_record(root_type, getattr(value, "root", None))
-    return record, value
-
-
-def _model_in(declared: inspect.Type) -> Any:
-    """Return the class of a model, or of an optional one. Return None for other types."""
-    if isinstance(declared, inspect.Metadata):
-        return _model_in(declared.type)
-    if isinstance(declared, inspect.UnionType):
-        for member in declared.types:
-            cls = _model_in(member)
-            if cls is not None:
-                return cls
-    if isinstance(declared, inspect.CustomType) and is_model_class(declared.cls):
-        return declared.cls
-    return None
-
-
-@lru_cache(maxsize=1024)
-def _record_type(cls: Any) -> inspect.DataclassType:
-    fields = [
-        inspect.Field(name, name, _type_of(field.annotation))
-        for name, field in cls.model_fields.items()
-        if not field.exclude
-    ]
-    return inspect.DataclassType(cls, tuple(fields))
-
-
-def _type_of(annotation: Any) -> inspect.Type:
-    try:
-        return type_info(annotation)
-    except TypeError, NameError, NotImplementedError:
-        return _BY_VALUE

@@ -17,6 +17,8 @@ from msgspec import Struct, inspect
 from paxos.codec._decoders import msgpack_decoder, type_info
 from paxos.errors import MisuseError
 from paxos.state_machine._types.annotations import origin_of
+from paxos.state_machine._types.descriptions import UnionType, describe
+from paxos.state_machine._types.hints import class_hints
 from paxos.state_machine._types.replacements import replacement_in
 from paxos.state_machine._types.versions import (
     VersionedCodec,
@@ -89,6 +91,8 @@ def classic_codec(annotation: Any, where: str) -> VersionedCodec[Any]:
 def hints_of(annotated: Any, where: str) -> dict[str, Any]:
     """Return the annotations of a class or function. Raises `MisuseError` for unknown names."""
     try:
+        if isinstance(annotated, type):
+            return class_hints(annotated)
         return get_type_hints(annotated, include_extras=True)
     except (NameError, TypeError) as error:
         raise MisuseError(
@@ -123,8 +127,11 @@ def _struct(name: str, fields: list[Any], where: str, *, kw_only: bool) -> type[
 def check_classic_type(annotation: Any, where: str, *, strict: bool) -> None:
     """Raise `MisuseError` if this type, or one inside it, could differ between nodes."""
     try:
+        unions = [it for it in describe(annotation).reachable if isinstance(it, UnionType)]
+        if any(union.breaks_msgspec for union in unions):
+            raise TypeError("a tuple cannot be in a union with a constraint: use a NamedTuple")
         described = type_info(annotation)
-    except (TypeError, ValueError, RecursionError) as error:
+    except (TypeError, ValueError, NameError, RecursionError) as error:
         raise MisuseError(f"{where}: {error}") from error
     _check_recursively(described, where, strict, enclosing=())
     if holds(described, lambda info: isinstance(info, _UNORDERED + _WITHOUT_SCHEMA)):

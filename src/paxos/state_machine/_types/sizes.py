@@ -10,14 +10,15 @@ from dataclasses import fields, is_dataclass
 from functools import lru_cache
 from itertools import batched, chain, compress, repeat
 from math import inf
-from operator import is_
+from operator import is_, methodcaller
 from typing import Any, Final
 
 from msgspec import Struct
 
+from paxos.state_machine._types.builtin_types import FROZEN_DICT
 from paxos.state_machine._types.contents import SCALARS
 
-_DICTS: Final = frozenset[type]({Counter, OrderedDict, defaultdict, dict})
+_DICTS: Final = frozenset[type]({Counter, OrderedDict, defaultdict, dict, FROZEN_DICT})
 
 CONTAINERS: Final = _DICTS | frozenset[type]({deque, frozenset, list, set, tuple})
 
@@ -32,7 +33,7 @@ _MAX_DEPTH: Final = 100
 _BATCH: Final = 4096
 """How many items of each level are listed at a time, so that the estimate needs little memory."""
 
-_values_of: Final[Callable[[Any], Iterable[Any]]] = vars(dict)["values"]
+_values_of: Final[Callable[[Any], Iterable[Any]]] = methodcaller("values")
 
 
 def is_far_larger(value: object, limit: int) -> bool:

@@ -1,11 +1,13 @@
-"""Reduces an annotation to the alternatives that it allows."""
+"""Reads annotations, and reduces each to the alternatives that it allows."""
 
+import re
+from annotationlib import Format, get_annotations
 from collections.abc import Iterator, Mapping
-from datetime import date, datetime
 from types import NoneType
 from typing import (
     Annotated,
     Any,
+    ClassVar,
     Final,
     Generic,
     NamedTuple,
@@ -17,22 +19,15 @@ from typing import (
     Union,
     get_args,
     get_origin,
+    get_type_hints,
 )
 
 from msgspec import UnsetType
 
-_WRAPPERS: Final = (Final, Required, NotRequired, ReadOnly)
+from paxos.state_machine._types.annotations import origin_of
 
-_VALIDATED: Final[dict[str, type]] = {
-    "AwareDatetime": datetime,
-    "NaiveDatetime": datetime,
-    "PastDatetime": datetime,
-    "FutureDatetime": datetime,
-    "PastDate": date,
-    "FutureDate": date,
-    "EmailStr": str,
-}
-"""Pydantic's names for checks of plain values. A stored value may no longer pass them."""
+_WRAPPERS: Final = (Final, Required, NotRequired, ReadOnly)
+_CLASS_VARIABLE: Final = re.compile(r"(\w+\.)*ClassVar\b")
 
 
 class Alternative(NamedTuple):
@@ -42,15 +37,36 @@ class Alternative(NamedTuple):
     marks: tuple[object, ...]
     """The metadata of the `Annotated` around it."""
 
-    @property
-    def origin(self) -> Any:
-        """The class, without type arguments."""
-        return get_origin(self.plain) or self.plain
 
-    def argument(self, index: int) -> Any:
-        """Return a type argument, or `Any` if there is none."""
-        arguments = get_args(self.plain)
-        return arguments[index] if index < len(arguments) else Any
+def class_hints(cls: type) -> dict[str, Any]:
+    """Return the annotations of a class and its bases. A `ClassVar` loses its argument."""
+    hints: dict[str, Any] = {}
+    for base in reversed(cls.__mro__):
+        own = get_annotations(base, format=Format.FORWARDREF)
+        if not own:
+            continue
+        annotations = {name: ClassVar if _is_class_variable(it) else it for name, it in own.items()}
+        # The name of the class lets a class in a function refer to itself.
+        namespace = {base.__name__: base, **vars(base)}
+        visible = {name: it for name, it in namespace.items() if not name.startswith("__")}
+        visible |= {"__module__": base.__module__, "__type_params__": base.__type_params__}
+        hints |= _resolved(annotations, visible)
+    return hints
+
+
+def _resolved(annotations: dict[str, Any], namespace: dict[str, Any]) -> dict[str, Any]:
+    """Resolve forward references as `get_type_hints` does for a class with these members."""
+    stand_in = type("StandIn", (), {"__annotations__": annotations})
+    for name, member in namespace.items():
+        setattr(stand_in, name, member)  # unlike `type`, this calls no `__set_name__`
+    return get_type_hints(stand_in, include_extras=True)
+
+
+def _is_class_variable(annotation: Any) -> bool:
+    source = getattr(annotation, "__forward_arg__", annotation)
+    if isinstance(source, str):
+        return _CLASS_VARIABLE.match(source) is not None
+    return origin_of(annotation) is ClassVar
 
 
 def alternatives(annotation: Any, marks: tuple[object, ...] = ()) -> Iterator[Alternative]:
@@ -65,16 +81,24 @@ def alternatives(annotation: Any, marks: tuple[object, ...] = ()) -> Iterator[Al
     elif isinstance(origin, TypeAliasType):
         given = dict(zip(origin.__type_params__, arguments, strict=False))
         yield from alternatives(substituted(origin.__value__, given), marks)
-    elif isinstance(annotation, TypeAliasType):
+    elif isinstance(annotation, TypeAliasType) and not is_json_value(annotation):
         yield from alternatives(annotation.__value__, marks)
     elif isinstance(annotation, TypeVar):
         yield from alternatives(annotation.__bound__ or Any, marks)
     elif hasattr(annotation, "__supertype__"):
         yield from alternatives(annotation.__supertype__, marks)
-    elif getattr(annotation, "__module__", "").startswith("pydantic."):
-        yield Alternative(_VALIDATED.get(getattr(annotation, "__name__", ""), annotation), marks)
     elif annotation is not UnsetType:
         yield Alternative(NoneType if annotation is None else annotation, marks)
+
+
+def is_json_value(annotation: object) -> bool:
+    """Whether this is Pydantic's `JsonValue`, which only Pydantic can expand."""
+    return qualified_name(annotation) == "pydantic.types.JsonValue"
+
+
+def qualified_name(cls: object) -> str:
+    """Identify a class without importing it. freezegun replaces those that `datetime` exports."""
+    return f"{getattr(cls, '__module__', '')}.{getattr(cls, '__name__', '')}"
 
 
 def mark_in[T](annotation: Any, kind: type[T]) -> T | None:

@@ -1,0 +1,120 @@
+"""A quick test of whether a value has exactly its declared classes.
+
+Each step handles one field of all items, so that its loop runs in C.
+"""
+
+from collections.abc import Callable, Container, Iterable
+from datetime import UTC
+from itertools import chain
+from operator import attrgetter, itemgetter, methodcaller
+from typing import Any, Final
+
+from paxos.state_machine._types.descriptions import (
+    AnyType,
+    ChoiceType,
+    CollectionType,
+    CompositeType,
+    MappingType,
+    ScalarType,
+    TupleType,
+    Type,
+    UnionType,
+)
+
+type _Test = Callable[[Any, list[Any]], bool]
+
+_MAX_WHOLE_FLOAT: Final = 1 << 53
+_WITHOUT_OFFSET: Final = frozenset({None, UTC})
+_zone_of: Final = attrgetter("tzinfo")
+_values_of: Final = methodcaller("values")
+
+
+def is_datetime(declared: Type) -> bool:
+    """Whether this type is `datetime`."""
+    return isinstance(declared, ScalarType) and declared.cls.__name__ == "datetime"
+
+
+class Screen:
+    """Looks at some parts of a type. A datetime passes only if it is naive or in UTC."""
+
+    def __init__(self, root: Type, relevant: Container[Type]) -> None:
+        self._root = root
+        self._relevant = relevant
+        self._tests: dict[type, _Test] = {
+            AnyType: lambda *_: True,
+            ScalarType: _are_scalars,
+            ChoiceType: _are_choices,
+            CollectionType: self._are_collections,
+            MappingType: self._are_mappings,
+            TupleType: self._are_tuples,
+            CompositeType: self._are_composites,
+            UnionType: self._are_members,
+        }
+
+    def passes(self, value: object) -> bool:
+        """Whether msgspec alone stores these parts of a value as they are. It must be finite."""
+        try:
+            return self._all_pass(self._root, [value])
+        except AttributeError, LookupError, TypeError:  # a field is absent, or a zone unhashable
+            return False
+
+    def _all_pass(self, declared: Type, found: Iterable[Any]) -> bool:
+        if declared not in self._relevant:
+            return True
+        values = list(found)
+        return not values or self._tests.get(type(declared), _are_instances)(declared, values)
+
+    def _are_collections(self, declared: CollectionType, values: list[Any]) -> bool:
+        items = chain.from_iterable(values)
+        return _are_instances(declared, values) and self._all_pass(declared.item, items)
+
+    def _are_mappings(self, declared: MappingType, values: list[Any]) -> bool:
+        if not _are_instances(declared, values):
+            return False
+        if not self._all_pass(declared.parts[0], chain.from_iterable(values)):
+            return False
+        return self._all_pass(declared.item, chain.from_iterable(map(_values_of, values)))
+
+    def _are_tuples(self, declared: TupleType, values: list[Any]) -> bool:
+        if not _are_instances(declared, values) or set(map(len, values)) != {len(declared.parts)}:
+            return False
+        return all(map(self._all_pass, declared.parts, zip(*values, strict=True)))
+
+    def _are_composites(self, declared: CompositeType, values: list[Any]) -> bool:
+        if not _are_instances(declared, values):
+            return False
+        is_dict = declared.cls is dict
+        if is_dict and set(map(len, values)) != {len(declared.fields)}:
+            return False
+        getter: Any = itemgetter if is_dict else attrgetter
+        for field in declared.fields:
+            if not self._all_pass(field.type, map(getter(field.declared.name), values)):
+                return False
+        return True
+
+    def _are_members(self, declared: UnionType, values: list[Any]) -> bool:
+        classes = set(map(type, values))
+        for cls in classes:
+            member = next((member for member in declared.members if member.cls is cls), None)
+            own = values if len(classes) == 1 else (it for it in values if type(it) is cls)
+            if member is None or not self._all_pass(member, own):
+                return False
+        return True
+
+
+def _are_instances(declared: Type, values: list[Any]) -> bool:
+    return set(map(type, values)) == {declared.cls}
+
+
+def _are_scalars(declared: ScalarType, values: list[Any]) -> bool:
+    classes = set(map(type, values))
+    if classes == {declared.cls}:
+        return not is_datetime(declared) or _WITHOUT_OFFSET.issuperset(map(_zone_of, values))
+    are_numbers = declared.cls is float and classes <= {int, float}
+    return are_numbers and all(map(float(_MAX_WHOLE_FLOAT).__ge__, map(abs, values)))
+
+
+def _are_choices(declared: ChoiceType, values: list[Any]) -> bool:
+    if not _are_instances(declared, values):
+        return False
+    return declared.is_enum or set(values).issubset(declared.choices)
