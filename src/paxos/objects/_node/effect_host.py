@@ -110,7 +110,7 @@ def queues_of(cls: type) -> dict[str, JobQueue]:
     for attribute in effect_attributes(cls):
         if attribute.jobs is not None:
             coder = stored_coder_for(attribute.jobs.annotation)
-            queues[attribute.name] = JobQueue(f"queue[{coder.kind}]", coder.with_stored_names)
+            queues[attribute.name] = JobQueue(f"queue[{coder.kind}]", coder.codec.with_stored_names)
     return queues
 
 

@@ -33,7 +33,6 @@ from paxos.state_machine._declarations.effects import effect_attributes
 from paxos.state_machine._declarations.initial_values import (
     attribute_of,
     empty_special_dicts,
-    job_codec,
 )
 from paxos.state_machine._declarations.methods import (
     AnyMethod,
@@ -49,6 +48,7 @@ from paxos.state_machine._declarations.methods import (
     validates_first,
 )
 from paxos.state_machine._declarations.running import stored_vars
+from paxos.state_machine._types.codecs import codec_for
 from paxos.state_machine._types.schemas import classic_codec
 
 __all__ = [
@@ -208,7 +208,7 @@ class TypedStateMachine(StateMachine):
 
 def _inspect_to_run_once(cls: Any, annotations: dict[str, Any]) -> None:
     attributes = {name: attribute_of(cls, name, it) for name, it in annotations.items()}
-    add_effect_attributes(cls, TypedStateMachine, job_codec)
+    add_effect_attributes(cls, TypedStateMachine, codec_for)
     methods = methods_of(cls)
     for method in methods:
         prepare(method, cls)

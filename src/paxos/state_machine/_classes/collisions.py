@@ -4,9 +4,9 @@ Most such classes run until the library first needs its own member, perhaps only
 So they get a warning, and only those that cannot start get an error.
 """
 
+from annotationlib import Format, get_annotations
 from collections.abc import Callable, Iterator
 from inspect import (
-    get_annotations,
     getattr_static,
     isfunction,
     isgeneratorfunction,
@@ -18,8 +18,8 @@ from typing import Any
 from paxos.errors import MisuseError
 from paxos.state_machine._classes.application import MachineMethod, StateMachine, TypedStateMachine
 from paxos.state_machine._declarations.effects import EffectAttribute, effect_attributes
-from paxos.state_machine._types.codecs import parts_of
-from paxos.state_machine._types.versions import since_in
+from paxos.state_machine._types.descriptions import describe
+from paxos.state_machine._types.versions import newest_in, since_in
 
 
 def check_identity(cls: type) -> None:
@@ -54,7 +54,7 @@ def warnings_of(cls: Any) -> Iterator[str]:
     typed: Any = cls
     versions = [command.since for command in typed._commands]
     for annotation in typed._attributes.values():
-        versions += map(since_in, parts_of(annotation))
+        versions += [since_in(annotation), newest_in(describe(annotation))]
     versions += [attribute.since for attribute in effect_attributes(cls)]
     newest = max(versions, default=1)
     if newest > cls.version:
@@ -82,7 +82,7 @@ def _declared_kind(machine: StateMachine, name: str) -> str:
         return "attribute"
     if name == "active_version":  # not a `ClassVar`, so `state_annotations` lets it be declared
         subclasses = set(cls.__mro__).difference(TypedStateMachine.__mro__)
-        if any(name in get_annotations(subclass) for subclass in subclasses):
+        if any(name in get_annotations(it, format=Format.FORWARDREF) for it in subclasses):
             return "attribute"
     return ""
 

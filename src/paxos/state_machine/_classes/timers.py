@@ -16,6 +16,7 @@ from paxos.state_machine._declarations.effects import (
     Effect,
     EffectHandle,
     Effects,
+    JobCodec,
     PutJob,
     SetTimer,
     effects_of,
@@ -25,7 +26,7 @@ from paxos.state_machine._errors import CommandError, TooEarlyError, shown
 from paxos.state_machine._types.codecs import INVALID, Codec
 from paxos.state_machine._types.durations import milliseconds
 from paxos.state_machine._types.sizes import is_far_larger
-from paxos.state_machine._types.versions import NEWEST, VersionedCodec
+from paxos.state_machine._types.versions import NEWEST
 
 
 class _Handle(EffectHandle):
@@ -208,8 +209,8 @@ class Outbox[T](_Handle):
     """
 
     @property
-    def _codec(self) -> VersionedCodec[Any]:
-        return cast("VersionedCodec[Any]", self._attribute.jobs)
+    def _codec(self) -> JobCodec:
+        return cast("JobCodec", self._attribute.jobs)
 
     def put(self, job: T) -> None:
         """Append a copy of a job to the queue, unless the command is undone.
@@ -244,7 +245,7 @@ class Outbox[T](_Handle):
             )
         codec = cast("Codec[T]", self._codec)
         try:
-            return codec.encode(codec.decode(codec.checked(job)))
+            return codec.dump(codec.copy(job))
         except INVALID as error:
             raise MisuseError(f"{self._name} cannot hold {shown(job)}: {error}") from error
 

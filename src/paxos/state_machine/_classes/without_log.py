@@ -64,7 +64,7 @@ class WithoutLog:
         return encode_result(method, getattr(machine, method.name)(**arguments))
 
     def _encode(self, name: str) -> bytes:
-        return self._attributes[name].codec.encode(getattr(self._machine, name))
+        return self._attributes[name].codec.dump(getattr(self._machine, name))
 
     def _is_initial(self, chunk: bytes) -> bool:
         with suppress(*UNREADABLE, TypeError):

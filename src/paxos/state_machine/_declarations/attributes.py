@@ -4,15 +4,14 @@ from collections.abc import Callable
 from typing import Any, ClassVar, Final, get_args
 
 from paxos.errors import MisuseError
-from paxos.state_machine._declarations.effects import EffectAttribute, EffectHandle
+from paxos.state_machine._declarations.effects import EffectAttribute, EffectHandle, JobCodec
 from paxos.state_machine._types.annotations import origin_of, plain_type
 from paxos.state_machine._types.schemas import hints_of
 from paxos.state_machine._types.versions import (
-    VersionedCodec,
     since_in,
 )
 
-type _CodecOf = Callable[[Any, str], VersionedCodec[Any]]
+type _CodecOf = Callable[[Any, str], JobCodec]
 
 
 def state_annotations(cls: type, base: type) -> dict[str, Any]:
@@ -45,7 +44,7 @@ def _own_annotations(cls: type, base: type) -> dict[str, Any]:
     reserved = hints_of(base, where=base.__qualname__)  # the base's own attributes are not state
     annotations: dict[str, Any] = {}
     for name, annotation in hints_of(cls, where=cls.__qualname__).items():
-        if origin_of(annotation) is ClassVar or annotation is Final:  # without a type, a constant
+        if annotation is ClassVar or annotation is Final:  # without a type, a constant
             continue
         if name.startswith("__"):
             raise MisuseError(

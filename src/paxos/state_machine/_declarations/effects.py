@@ -14,7 +14,11 @@ from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 from paxos.errors import MisuseError
 from paxos.state_machine._declarations.bookkeeping import bookkeeping_of
 from paxos.state_machine._declarations.running import DISGUISED_AS, RUNNING, Running
+from paxos.state_machine._types.codecs import Codec
 from paxos.state_machine._types.versions import VersionedCodec
+
+type JobCodec = Codec[Any] | VersionedCodec[Any]
+"""A classic class has the second kind."""
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -112,7 +116,7 @@ class EffectAttribute:
 
     name: str
     since: int
-    jobs: VersionedCodec[Any] | None
+    jobs: JobCodec | None
     """The codec of an outbox's jobs, or None for timers."""
 
     handle_class: type[EffectHandle]

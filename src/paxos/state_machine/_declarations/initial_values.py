@@ -8,9 +8,8 @@ from typing import Any
 
 from paxos.errors import MisuseError
 from paxos.state_machine._errors import shown
-from paxos.state_machine._types.annotations import kind_of, origin_of
-from paxos.state_machine._types.codecs import INVALID, Codec, check_type, factory_for, parts_of
-from paxos.state_machine._types.versions import NEWEST
+from paxos.state_machine._types.codecs import INVALID, Codec, codec_for
+from paxos.state_machine._types.descriptions import ContainerType, describe
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -23,20 +22,18 @@ class Attribute:
 
     def first(self) -> Any:
         """Return a new copy of the initial value."""
-        return self.codec.copy(self.initial, NEWEST)
+        return self.checked_copy(self.initial)
 
     def checked_copy(self, value: Any) -> Any:
         """Return a value as it would be decoded. Raises `MisuseError` if it does not fit."""
         try:
-            return self.codec.copy(value, NEWEST)
+            decoded = self.codec.copy(value)
         except INVALID as error:
             raise MisuseError(f"{self.name} cannot hold {shown(value)}: {error}") from error
-
-
-def job_codec(job_type: Any, where: str) -> Codec[Any]:
-    """Return the codec of an outbox. Raises `MisuseError` for an unsupported type."""
-    check_type(job_type, where)
-    return Codec(job_type)
+        has_options = any(each.cls in (deque, defaultdict) for each in self.codec.type.reachable)
+        if has_options and decoded == value:  # keep its `maxlen` or its `default_factory`
+            return deepcopy(value)
+        return decoded
 
 
 def empty_special_dicts(values: dict[str, Any], annotations: Mapping[str, Any]) -> dict[str, Any]:
@@ -44,7 +41,7 @@ def empty_special_dicts(values: dict[str, Any], annotations: Mapping[str, Any]) 
     found: dict[str, Any] = {}
     for name, annotation in annotations.items():
         is_special = type(values.get(name)) in {Counter, OrderedDict, defaultdict}
-        if is_special and kind_of(annotation) is dict:
+        if is_special and describe(annotation).cls is dict:
             found[name] = values[name].copy()
             found[name].clear()
     return found
@@ -53,34 +50,17 @@ def empty_special_dicts(values: dict[str, Any], annotations: Mapping[str, Any]) 
 def attribute_of(cls: type, name: str, annotation: Any) -> Attribute:
     """Raises `MisuseError` for an invalid type or initial value."""
     where = f"{cls.__qualname__}.{name}"
-    check_type(annotation, where)
-    factory = kind_of(annotation) or factory_for(annotation)
+    codec = codec_for(annotation, where)
     if hasattr(cls, name):
         value = getattr(cls, name)
-    elif factory is not None and factory not in (int, float, str, bool):
-        value = factory()
+    elif isinstance(codec.type, ContainerType) and codec.type.cls is not tuple:
+        value = codec.type.make()
     else:
         raise MisuseError(f"{where}: give it an initial value, as in `{name}: int = 0`")
     if isinstance(value, dataclasses.Field):
         raise MisuseError(f"{where}: write the value itself, not `field`. It is copied")
-    codec = _CopyingCodec(annotation)
     try:
-        codec.checked(value)
+        codec.copy(value)
     except INVALID as error:
         raise MisuseError(f"{where}: its initial value does not fit its type: {error}") from error
     return Attribute(name, codec, value)
-
-
-class _CopyingCodec(Codec[Any]):
-    """Keeps the `maxlen` and the `default_factory` of the containers that it copies."""
-
-    def __init__(self, annotation: Any) -> None:
-        super().__init__(annotation)
-        kinds = [origin_of(part) for part in parts_of(annotation)]
-        self._has_options = deque in kinds or defaultdict in kinds
-
-    def copy(self, value: Any, version: int = 0) -> Any:
-        decoded = self.decode(self.checked(value) if self.has_models else self.encode(value))
-        if self._has_options and decoded == value:
-            return deepcopy(value)
-        return decoded

@@ -26,8 +26,7 @@ from paxos.state_machine._declarations.parameters import NAMED, Parameters
 from paxos.state_machine._declarations.positions import WANTS_POSITIONS, Positions
 from paxos.state_machine._declarations.running import BIND, RUNNING
 from paxos.state_machine._declarations.traits import Traits
-from paxos.state_machine._types.codecs import INVALID, decode_known, decoder_for
-from paxos.state_machine._types.renaming import renaming_for
+from paxos.state_machine._types.codecs import INVALID, Codec
 from paxos.state_machine._types.schemas import (
     signature_without_self,
 )
@@ -43,7 +42,7 @@ class Call[R]:
     """Either "command" or "query"."""
 
     payload: bytes
-    answers: msgspec.msgpack.Decoder[R] = field(compare=False)
+    answers: msgspec.msgpack.Decoder[R] | Codec[R] = field(compare=False)
     _method: Any = field(default=None, compare=False, repr=False)
 
     def __init__(
@@ -51,7 +50,7 @@ class Call[R]:
         name: str,
         kind: str,
         payload: bytes,
-        answers: msgspec.msgpack.Decoder[R],
+        answers: msgspec.msgpack.Decoder[R] | Codec[R],
         _method: Any = None,
     ) -> None:
         # The generated constructor of a frozen class is slower, and each request needs one.
@@ -59,23 +58,20 @@ class Call[R]:
 
     def __reduce__(self) -> tuple[object, ...]:
         # Neither a decoder nor a `Meta` can be pickled. `get_type_hints` strips the latter.
-        hints = get_type_hints(SimpleNamespace(__annotations__={"answer": self.answers.type}))
+        answer = self.answers.annotation if isinstance(self.answers, Codec) else self.answers.type
+        hints = get_type_hints(SimpleNamespace(__annotations__={"answer": answer}))
         return _call_of, (self.name, self.kind, self.payload, hints["answer"])
 
     def decode(self, answer: bytes) -> R:
         """Decode the result of this call. Raises `MalformedError` if the data is invalid."""
         try:
-            if self.payload[:1] == NAMED:
-                if renaming := renaming_for(self.answers):
-                    answer = renaming.from_stored(answer)
-                return decode_known(self.answers, answer)
             return self.answers.decode(answer)
         except UNREADABLE as error:
             raise MalformedError(f"cannot decode the result of {self.name}: {error}") from error
 
 
 def _call_of(name: str, kind: str, payload: bytes, answer: Any) -> Call[Any]:
-    return Call(name, kind, payload, decoder_for(answer))
+    return Call(name, kind, payload, Codec[Any](answer))
 
 
 class MachineMethod[S, **P, R]:
@@ -177,7 +173,7 @@ class MachineMethod[S, **P, R]:
                 payload = parameters.encode(args, kwargs)
             except INVALID as error:
                 raise self._invalid(error) from error
-            return Call(self.name, self.kind, payload, parameters.result.decoder, self)
+            return Call(self.name, self.kind, payload, parameters.result, self)
         positions = self._traits.positions
         if positions is None:
             raise MisuseError(f"{self.name} needs a class derived from TypedStateMachine")
@@ -309,7 +305,7 @@ def direct_call(method: AnyMethod, args: tuple[Any, ...], kwargs: dict[str, Any]
     except INVALID as error:
         signature_without_self(method.function).bind(*args, **kwargs)
         raise method._invalid(error) from error  # pyright: ignore[reportPrivateUsage] - same module
-    return Call(method.name, method.kind, payload, parameters.result.decoder)
+    return Call(method.name, method.kind, payload, parameters.result)
 
 
 def validates_first[M: AnyMethod](*, since: int = 1) -> Callable[[M], M]:

@@ -11,16 +11,13 @@ from paxos.state_machine._declarations.bookkeeping import bookkeeping_of
 from paxos.state_machine._declarations.declaration import other_attributes
 from paxos.state_machine._declarations.methods import parameters_of
 from paxos.state_machine._evaluation.cache import ScanCache
-from paxos.state_machine._evaluation.descriptions import cached_properties
 from paxos.state_machine._evaluation.instances import ended_class, running_class
 from paxos.state_machine._evaluation.kept import Kept
 from paxos.state_machine._evaluation.layout import Layout
 from paxos.state_machine._evaluation.schema import SCHEMA
 from paxos.state_machine._tree.nodes import Root, join
-from paxos.state_machine._types.annotations import origin_of
 from paxos.state_machine._types.cached import cached_property
-from paxos.state_machine._types.codecs import field_hints, parts_of
-from paxos.state_machine._types.models import is_model_class
+from paxos.state_machine._types.composites import cached_properties
 
 IN_COMMAND: Final = ContextVar("in_command", default=False)
 """Whether this thread is running a command of a class with attributes that are not state."""
@@ -66,11 +63,9 @@ class Blueprint:
     @property
     def records_in_calls(self) -> list[type]:
         """The classes of records in the types of the commands' arguments and results."""
-        parts: list[Any] = []
-        for parameters in map(parameters_of, self.cls._commands):
-            _, *of_arguments = parts_of(parameters.struct)
-            parts += [*of_arguments, *parts_of(parameters.result.annotation)]
-        return [cls for cls in map(origin_of, parts) if field_hints(cls) or is_model_class(cls)]
+        calls = map(parameters_of, self.cls._commands)
+        codecs = [codec for each in calls for codec in (*each.codecs.values(), each.result)]
+        return [each.composite.cls for codec in codecs for each in codec.type.composites]
 
     def layout(self, root: Root) -> Layout:
         """Return the shapes for a root. Raises `SchemaError` if the class conflicts with it."""

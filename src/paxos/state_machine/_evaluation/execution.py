@@ -14,7 +14,6 @@ from paxos.state_machine._database.rows import Rows, effect_followers
 from paxos.state_machine._declarations.effects import Effect
 from paxos.state_machine._declarations.methods import traits_of
 from paxos.state_machine._evaluation.cache import MIN_RUN, ScanCache
-from paxos.state_machine._evaluation.containers import ListShape
 from paxos.state_machine._evaluation.costs import report_decoding
 from paxos.state_machine._evaluation.handled_errors import LISTENER
 from paxos.state_machine._evaluation.layout import Layout
@@ -37,6 +36,8 @@ from paxos.state_machine._tree.nodes import (
     Root,
     are_leaves,
     entries_of,
+    is_array,
+    is_map,
     is_smaller,
     items_of,
     join,
@@ -156,11 +157,12 @@ class Execution:
     def open(self, shape: Shape, node: Any, path: Path) -> Any:
         """Return the value of a node: a view if it is a large container, or else a real object."""
         if type(node) is bytes:
-            if not (self._plan.prefers_views and shape.has_view):
+            wants_views = shape.has_instant_keys or (self._plan.prefers_views and shape.has_view)
+            if not wants_views or not (is_map(node) or is_array(node)):
                 return self._decode(shape, node, path)
             if self.reads is not None:
                 self.reads.add(path)
-            node = items_of(node) if isinstance(shape, ListShape) else entries_of(node)
+            node = entries_of(node) if is_map(node) else items_of(node)
         if self.reads is not None:
             self.reads.add((*path, None))
         member: Any = shape if shape.has_view else shape.of_node(node)
@@ -207,6 +209,8 @@ class Execution:
 
         This is several times faster than `open` for each. Do not change the result.
         """
+        if shape.has_instant_keys and shape.is_mutable:
+            return None
         cache = None if len(nodes) < MIN_RUN else self._cache
         if cache is not None:
             known = cache.find(shape, position, nodes)

@@ -8,13 +8,13 @@ from msgspec.structs import replace
 
 from paxos.errors import MisuseError
 from paxos.state_machine._declarations.effects import effect_attributes
-from paxos.state_machine._evaluation.builder import Builder, stored_name
+from paxos.state_machine._evaluation.builder import Builder
 from paxos.state_machine._evaluation.records import RecordShape
 from paxos.state_machine._evaluation.schema import SCHEMA, Handle, Schema, StoredHandle
 from paxos.state_machine._evaluation.shapes import Shape, encode
 from paxos.state_machine._evaluation.writing import encoded
 from paxos.state_machine._tree.nodes import Path, Root, split
-from paxos.state_machine._types.stored_as import removed_from
+from paxos.state_machine._types.stored_as import removed_from, stored_as
 
 
 class Layout:
@@ -26,7 +26,7 @@ class Layout:
         removed = removed_from(cls)
         schema = Schema(stored, cls.__name__, removed)
         builder = Builder(schema)
-        names = {name: stored_name(name, hint) for name, hint in hints.items()}
+        names = {name: stored_as(name, hint) for name, hint in hints.items()}
         schema.declare_fields(
             "", cls.__name__, [(names[name], hint) for name, hint in hints.items()], removed
         )
@@ -96,6 +96,6 @@ class Layout:
 def _handles_of(cls: type) -> list[Handle]:
     handles: list[Handle] = []
     for each in effect_attributes(cls):
-        name = stored_name(each.name, each.annotation)
+        name = stored_as(each.name, each.annotation)
         handles.append(Handle(each.name, name, each.handle_class.__name__, each.annotation))
     return handles

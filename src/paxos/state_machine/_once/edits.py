@@ -39,7 +39,8 @@ def _edited_constants(recorded: Recorded, layout: Layout) -> Iterator[str]:
         node = recorded.tree.root.get(key) if isinstance(key, bytes) else None
         if node is None or shape.is_mutable or not _is_final(layout.hints[name]):
             continue
-        if join(node) != shape.checked(shape.encode(recorded.blueprint.initial[name])):
+        initial = recorded.blueprint.initial[name]
+        if join(node) != shape.checked(initial, shape.encode(initial)):
             yield (
                 f"{layout.class_name}.{name} is Final, but it is state, so the stored value stays, "
                 "and the edit of its default has no effect: for a constant, replace Final with "

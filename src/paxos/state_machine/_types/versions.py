@@ -24,6 +24,7 @@ from paxos.codec._decoders import msgpack_decoder
 from paxos.errors import MisuseError
 from paxos.state_machine._errors import TooEarlyError, shown
 from paxos.state_machine._types.annotations import origin_of
+from paxos.state_machine._types.descriptions import Type
 
 NEWEST: Final = 1 << 62
 """The version that applies outside of commands. It allows all fields."""
@@ -89,6 +90,15 @@ class VersionedCodec[T]:
             except MisuseError:
                 pass
         return _encode(value)
+
+    def oldest_form(self, data: bytes) -> Any:
+        """Decode a value with the classes of the oldest version that has all that it holds."""
+        value = self.decode(data)
+        for version in range(1, self.newest):
+            older = self._older(version).decode(data)
+            if _encode(self.decode(_encode(older))) == _encode(value):
+                return older
+        return value
 
     def is_known(self, data: bytes, version: int) -> bool:
         """Whether code of this version can read these bytes."""
@@ -214,6 +224,12 @@ def version_text(version: int) -> str:
         name_hash = (added % ADDED) // MAX_ADDED
         return f"{own} of added machine {name_hash:05x} with objects {objects}"
     return f"{own} with objects {objects}" if objects else str(own)
+
+
+def newest_in(declared: Type) -> int:
+    """Return the newest version that the `Since` of a field in a type names."""
+    fields = [field for each in declared.composites for field in each.fields]
+    return max((since_in(field.annotation) for field in fields), default=1)
 
 
 def since_in(annotation: Any) -> int:
