@@ -1,6 +1,10 @@
 """Which classes run once, and what a replica does with one that cannot be classic."""
 
 import inspect
+from collections import Counter, defaultdict
+from dataclasses import dataclass
+from datetime import datetime, timedelta, timezone
+from decimal import Decimal
 
 import pytest
 from msgspec import msgpack
@@ -145,6 +149,44 @@ def test_a_class_that_runs_once_is_not_inspected_as_a_classic_one():
         client.call(Shop.add.call("jam"))
         cluster.sleep(1)
     assert traits_of(Shop.add).positions is None
+
+
+@dataclass
+class Line:
+    items: list[str]
+    weight: float = 1
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (float, 1),
+        (dict[str, int], {"b": 1, "a": 2}),
+        (dict[str, int], Counter("abb")),
+        (dict[str, list[int]], defaultdict(list, a=[1])),
+        (list[Line], [Line(["tea"])] * 2),
+        (datetime, datetime(2027, 3, 1, 0, 30, tzinfo=timezone(timedelta(hours=1)))),
+        (dict[datetime, int], {datetime(2027, 3, 1, tzinfo=timezone(timedelta(hours=1))): 1}),
+        (Decimal, Decimal("1.50")),
+        (tuple[int, list[int]], (1, [2])),
+        (bytearray, bytearray(b"a")),
+    ],
+)
+@pytest.mark.parametrize("is_assigned", [False, True])
+def test_a_replay_starts_from_the_state_of_a_class_with_the_flag(annotation, value, is_assigned):
+    members = {"__annotations__": {"value": annotation}, "value": value}
+    if is_assigned:
+        members["__init__"] = lambda self: setattr(self, "value", value)
+    once, classic = (flagged(TypedStateMachine, flag, **members)() for flag in (False, True))
+    assert [*once.snapshot()] == [*classic.snapshot()]
+    assert repr(once.value) == repr(classic.value)
+
+
+def test_a_later_change_of_an_initial_value_reaches_no_instance():
+    tags = ["a"]
+    cls = flagged(Listed, False, tags=tags)
+    tags.append("b")
+    assert cls().tags == ["a"]
 
 
 def test_a_replayed_command_stores_the_call_of_another_class_by_position():

@@ -63,4 +63,5 @@ def attribute_of(cls: type, name: str, annotation: Any) -> Attribute:
         codec.copy(value)
     except INVALID as error:
         raise MisuseError(f"{where}: its initial value does not fit its type: {error}") from error
-    return Attribute(name, codec, value)
+    own_copy = Attribute(name, codec, value).first()  # the class attribute may change later
+    return Attribute(name, codec, own_copy)
