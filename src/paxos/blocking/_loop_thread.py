@@ -162,19 +162,19 @@ class LoopThread:
     def soon(self, coroutine: Coroutine[Any, Any, object]) -> None:
         """Run a coroutine without waiting for it, unless the thread has ended."""
         call = ThreadCall(coroutine, None)
-        if self._is_ending or self.is_forked:
-            call.coroutine.close()
-            return
         self._calls[call] = None  # first, so that an exiting thread finds it
+        if self._is_ending or self.is_forked or not self._post_unawaited(call):
+            self._end(call, FORKED if self.is_forked else CLOSED)
+
+    def _post_unawaited(self, call: ThreadCall[Any]) -> bool:
+        """Each wake-up hands the GIL to the loop, so the calls behind the first share its own."""
         entry = copy_context(), call
         self._unawaited.append(entry)
-        # Each wake-up hands the GIL to the loop, so those behind the first call share its own.
         try:
             is_first = self._unawaited[0] is entry
         except IndexError:  # the loop has taken it
-            return
-        if self._is_ending or (is_first and not self._post(self._begin_unawaited)):
-            self._end(call, CLOSED)
+            return True
+        return not is_first or self._post(self._begin_unawaited)
 
     def _begin_unawaited(self) -> None:
         while self._unawaited:

@@ -1,5 +1,6 @@
 """Replicated dicts."""
 
+import asyncio
 from collections.abc import (
     AsyncGenerator,
     AsyncIterator,
@@ -9,6 +10,7 @@ from collections.abc import (
     Mapping,
     Sized,
 )
+from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from typing import (
@@ -49,6 +51,7 @@ from paxos.objects._values.limits import HEADER_BYTES, check_name
 from paxos.objects._values.past_reads import PastRead
 from paxos.objects._values.stored_coder import StoredCoder
 from paxos.objects._values.unknown_fields import UnknownFields, differs_only_in_defaults
+from paxos.objects._waiting.reader import BATCH, batches
 from paxos.objects._waiting.waits import Subject
 from paxos.runtime._errors import UnreachableError
 from paxos.state_machine._classes.application import Call
@@ -140,7 +143,10 @@ class Dict[K, V](SharedObject):
             DecodeError: This client cannot decode a value.
         """
         wanted = _distinct(keys)
-        stored_keys = [await self._stored_key(key, stale=stale) async for key in paced(wanted)]
+        if self._key.is_exact and len(wanted) <= BATCH:
+            stored_keys = [self._key.encode(key, to_store=False, is_key=True) for key in wanted]
+        else:
+            stored_keys = [await self._stored_key(key, stale=stale) async for key in paced(wanted)]
         found = await self._get_many(stored_keys, stale=stale)
         if None in found:
             await self._confirm_missing(stale=stale)
@@ -645,10 +651,24 @@ class Dict[K, V](SharedObject):
         """
         entries = await self._read(prefix, stale=stale)
         contents: dict[K, V] = {}
-        async for stored_key, data in paced(entries.items()):
+        for batch in batches(entries.items()):
+            if batch is None:
+                await asyncio.sleep(0)
+            else:
+                contents |= self._decode_batch(batch, on_error)
+        return contents
+
+    def _decode_batch(self, batch: list[tuple[bytes, bytes]], on_error: OnError) -> dict[K, V]:
+        if not (self._key.classes or self._value.classes):  # the usual case takes no call in Python
+            stored_keys, data = zip(*batch, strict=True)
+            keys = map(self._key.codec.read, stored_keys)
+            with suppress(Exception):  # the loop below finds the entry, and reports it
+                return dict(zip(keys, map(self._value.codec.read, data), strict=True))
+        contents: dict[K, V] = {}
+        for stored_key, stored_value in batch:
             try:
                 key = decode_key(self.name, self._key, stored_key, is_hashed=True)
-                contents[key] = self._value_scanned(key, stored_key, data)
+                contents[key] = self._value_scanned(key, stored_key, stored_value)
             except DecodeError as error:
                 report(error, on_error)
         return contents

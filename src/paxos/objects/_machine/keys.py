@@ -6,6 +6,7 @@ from msgspec.msgpack import decode, encode
 
 from paxos.objects._machine.records import Stored
 from paxos.objects._machine.state import (
+    ITEM_BYTES,
     LARGEST,
     ONLY,
     ObjectState,
@@ -219,7 +220,10 @@ class KeyStore(ObjectState):
         if self.timers_of:
             present = [(key, entries[key]) for key in keys if key in entries]
             entries = dict(self._without_overdue(name, present))
-        values = map(entries.get, keys)
+        values = list(map(entries.get, keys))
+        size = ITEM_BYTES * len(values) + sum(map(len, filter(None, values)))
+        if size <= self.page_bytes:  # most pages fit, which takes no call for each to find out
+            return values
         return self._page((size_of("", None, value), value) for value in values)
 
     @validates_first()
