@@ -37,6 +37,7 @@ class Node:
         self.context = Context(self._machine, lambda: self.file_checks.append(True))
         self.version = 0
         self.seed = 0
+        self.has_checksums = True
         self.recording = None
         with closing(sqlite3.connect(path)) as connection:
             connection.executescript(OWN_TABLES)
@@ -53,15 +54,15 @@ class Node:
 
     def begin(self):
         if not self.guard.connection.in_transaction:
-            self.guard.control("begin immediate")
+            self.guard.begin_transaction()
 
     def commit(self):
         if self.guard.connection.in_transaction:
             self.guard.control("commit")
 
-    def new_recording(self):
+    def new_recording(self, *, has_checksums=False):
         self.seed += 1
-        self.recording = Recording(self.guard, NOW, self.seed)
+        self.recording = Recording(self.guard, NOW, self.seed, has_checksums=has_checksums)
         return self.recording
 
     def migrate(self, *scripts):
@@ -78,7 +79,7 @@ class Node:
         """Run `command(db)`, and return its result and its changes."""
         self.begin()
         self.guard.control("savepoint _paxos_command")
-        recording = self.new_recording()
+        recording = self.new_recording(has_checksums=self.has_checksums)
         try:
             try:
                 result = recording.run(lambda: command(current()))

@@ -45,7 +45,7 @@ def pair(tmp_path):
         ("insert into u values (1)", "update u set x = current_time", "reads the clock"),
     ],
 )
-def test_another_outcome_names_both_releases_and_the_remedy(pair, drift, sql, difference):
+def test_another_outcome_names_the_release_and_the_remedy(pair, drift, sql, difference):
     def command(db):
         db.create_function("f", 1, abs)
         with suppress(sqlite3.IntegrityError):
@@ -54,7 +54,7 @@ def test_another_outcome_names_both_releases_and_the_remedy(pair, drift, sql, di
     pair.follower.guard.execute(drift)
     _, changes = pair.leader.record(command)
     release = sqlite3.sqlite_version
-    with pytest.raises(MismatchError, match=f"{difference}.*{release}.*{release}.*paxos repair"):
+    with pytest.raises(MismatchError, match=f"{difference}.*{release}.*paxos repair"):
         pair.follower.replay(changes)
 
 

@@ -15,7 +15,9 @@ from paxos._engine.divergence.world import MonitorWorld
 from paxos._engine.events import StepDown
 from paxos._engine.log_service import LogService
 from paxos.quorum import Quorums
+from paxos.state_machine._disk.stored import rows_of
 from paxos.state_machine._inspection.checksums import part_names
+from paxos.state_machine._replica.replica import executor_of
 from paxos.state_machine._trust import Doubt
 
 
@@ -45,12 +47,24 @@ class Containment:
 
     def start(self) -> None:
         """Act on what is known from earlier processes, and from the replay."""
+        if self._may_end_damage():  # if not, the same step differs again
+            self.history = replace(self.history, damage="", damage_release="")
         damage = self.history.damage or self._trust.doubts.get(Doubt.DAMAGED, "")
         self._trust.set(Doubt.DAMAGED, damage)
         self._trust.listen(self._on_doubt)
         self._enforce()
         if damage:
             self._on_outage()
+
+    def _may_end_damage(self) -> bool:
+        """Whether this process has another SQLite than the one that differed, or accepts that."""
+        is_other = self.history.damage_release not in {"", self._release}
+        return is_other or executor_of(self._service.replica).accepts_rows_below > 0
+
+    @property
+    def _release(self) -> str:
+        rows = rows_of(self._service.replica.machine)
+        return "" if rows is None else rows.release
 
     @property
     def outage(self) -> str:
@@ -129,7 +143,9 @@ class Containment:
             self._world.call_at(self._world.now(), self._on_outage)
 
     def _on_outage(self) -> None:
-        self.history = replace(self.history, damage=self._trust.doubts.get(Doubt.DAMAGED, ""))
+        damage = self._trust.doubts.get(Doubt.DAMAGED, "")
+        release = self._release if damage else ""
+        self.history = replace(self.history, damage=damage, damage_release=release)
         self._world.save_history(self.history)
         if self.outage:
             self._world.error(describe_outage(self._node_id, self.outage))

@@ -84,6 +84,9 @@ class NodeHistory(Struct, frozen=True, omit_defaults=True):
     damage: str = ""
     """How its database has given another result than the log records."""
 
+    damage_release: str = ""
+    """The release of SQLite that has given it, if that is known."""
+
 
 def earliest_of(spans: Iterable[Span]) -> Span:
     """Return the span that ends first. Of several, return the shortest."""

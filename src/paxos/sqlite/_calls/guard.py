@@ -18,6 +18,7 @@ from paxos.errors import MisuseError
 from paxos.sqlite._calls.builtins import Builtins, why_refuse_builtin
 from paxos.sqlite._calls.context import Context
 from paxos.sqlite._calls.functions import Functions, Routines
+from paxos.sqlite._calls.row_triggers import RowTriggers, why_refuse_row_function
 from paxos.sqlite._calls.rowids import EXHAUSTED, MAX_ROWID_REFUSED, Rowids, Targets
 from paxos.sqlite._disk import rows as _rows
 from paxos.sqlite._disk.connection_state import DeferredKeys, flush_searches
@@ -183,6 +184,7 @@ class Guard(OwnedConnection):
             arities = (-1, 0, 1, 2) if name in REFUSED_FUNCTIONS else (-1,)
             for arity in arities:
                 connection.create_function(name, arity, function, deterministic=is_pure)
+        self.row_triggers = RowTriggers(connection)
         self.deferred_keys = DeferredKeys(connection)
         self.role = LIBRARY
         with suppress(sqlite3.Error, UnicodeDecodeError):  # the first use reports any damage
@@ -319,6 +321,21 @@ class Guard(OwnedConnection):
     def _close(self) -> None:
         super()._close()
         self._builtins.close()
+
+    def begin_transaction(self) -> None:
+        """Begin a transaction that writes."""
+        if self.row_triggers.exist is None:
+            self.use(lambda _: self.row_triggers.look_up())
+        self.execute("begin immediate")
+
+    def sum_rows(self, *, is_wanted: bool, before_change: Callable[[], None]) -> None:
+        """Give the next statement the `RowTriggers` or none, and start their sum at zero."""
+        triggers = self.row_triggers
+        triggers.total = 0
+        if triggers.exist is is_wanted or self.use(lambda _: triggers.look_up()) is is_wanted:
+            return
+        before_change()
+        self.use(lambda _: triggers.create(self.schema) if is_wanted else triggers.drop())
 
     def reset_history(self) -> None:
         """Reset `last_insert_rowid()` and `changes()`, which earlier commands have set."""
@@ -570,7 +587,12 @@ class Guard(OwnedConnection):
     # Callbacks. Python's module would replace their exceptions with its own.
 
     def _authorize(
-        self, action: int, first: str | None, second: str | None, schema: str | None, _: str | None
+        self,
+        action: int,
+        first: str | None,
+        second: str | None,
+        schema: str | None,
+        trigger: str | None,
     ) -> int:
         if self.role is LIBRARY or self.role is REPLAY:
             return sqlite3.SQLITE_OK
@@ -582,6 +604,8 @@ class Guard(OwnedConnection):
         reason = why_refuse_action(action, first, second, schema, may_write=may_write)
         if reason:
             reason = self._reconsider(reason, action, first, second, schema)
+        elif action == sqlite3.SQLITE_FUNCTION:
+            reason = why_refuse_row_function(second, trigger)
         elif self._is_probing:
             reason = _search.why_refuse_shadow(action, first, second, self.schema.searches)
         if reason and self.refusal is None:

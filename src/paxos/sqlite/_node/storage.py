@@ -416,14 +416,14 @@ class SQLiteStorage(ScriptedStorage):
         if self._classic is not None:  # they were opened outside of a command or query
             self._classic.guard.close_cursors()
         if self.guard.failure is not None or not self.guard.connection.in_transaction:
-            self.guard.execute("begin immediate")
+            self.guard.begin_transaction()
 
     @property
     def _acts_as_leader(self) -> bool:
         return self.context.is_plain_instance and not self._has_old_calls
 
-    def _new_recording(self) -> Recording:
-        return Recording(self.guard, self.context.now(), randbits(63))
+    def _new_recording(self, *, has_checksums: bool = False) -> Recording:
+        return Recording(self.guard, self.context.now(), randbits(63), has_checksums=has_checksums)
 
     def change[R](self, command: Callable[[], R]) -> R:
         with delaying_forks():  # as a decorator, it would cost each command more
@@ -452,7 +452,7 @@ class SQLiteStorage(ScriptedStorage):
         self.guard.control("savepoint _paxos_command")
         self.is_in_use = True
         self._has_run_command = True
-        recording = self._new_recording()
+        recording = self._new_recording(has_checksums=True)  # for the effects of their triggers
         is_kept = False
         try:
             try:

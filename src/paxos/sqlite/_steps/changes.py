@@ -72,6 +72,8 @@ class Changes(Struct, array_like=True):
 
     texts: list[str]
     statements: list[Statement]
+    checksums: list[int | None] | None = None
+    """From format level 2, a command has one for each statement, and runs with `RowTriggers`."""
 
 
 _encode = msgpack.Encoder().encode
@@ -82,6 +84,8 @@ _KINDS: Final = {head: kind for kind, head in _HEADS.items()}
 
 def encode(kind: Kind, changes: Changes) -> bytes:
     """Return the stored form."""
+    if changes.checksums is None:  # as at format level 1
+        return _HEADS[kind] + _encode((changes.release, changes.texts, changes.statements))
     return _HEADS[kind] + _encode(changes)
 
 

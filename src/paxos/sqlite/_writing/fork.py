@@ -78,16 +78,24 @@ class Fork(RowsFork):
             self._storage.guard.failure = None
             self._transaction.is_torn = True
 
-    def _new_recording(self, now: datetime, cls: type[Recording] = Recording) -> Recording:
+    def _record_with(self, recording: Recording) -> Recording:
         self.wants_scan = False
-        self._recording = cls(self._storage.guard, now, randbits(63))
+        self._recording = recording
         if self.is_stale:  # `abandon` may have missed it
-            self._recording.revoke()
-        return self._recording
+            recording.revoke()
+        return recording
 
     @override
-    def run(self, command: Callable[[], bool], now: datetime, *, migrates: bool = False) -> Written:
-        begin = self._open_migration if migrates else self._open_run
+    def run(
+        self,
+        command: Callable[[], bool],
+        now: datetime,
+        *,
+        migrates: bool = False,
+        has_checksums: bool = True,
+    ) -> Written:
+        open_run = partial(self._open_run, has_checksums=has_checksums)
+        begin = self._open_migration if migrates else open_run
         self._writer.use(self._unless_stale, begin, now)
         recording = self._recording
         if recording is None:
@@ -100,14 +108,15 @@ class Fork(RowsFork):
             return Written(error=error)
         return Written(statements, None, self.wants_scan)
 
-    def _open_run(self, now: datetime) -> None:
+    def _open_run(self, now: datetime, *, has_checksums: bool) -> None:
         self._transaction.open_run(begins_series=self._begins_series)
         self._begins_series = False
-        self._new_recording(now)
+        guard = self._storage.guard
+        self._record_with(Recording(guard, now, randbits(63), has_checksums=has_checksums))
 
     def _open_migration(self, now: datetime) -> None:
         if self._reserve_connection():
-            self._new_recording(now, MigrationRecording)
+            self._record_with(MigrationRecording(self._storage.guard, now, randbits(63)))
 
     def _reserve_connection(self) -> bool:
         """Give a migration a new connection, and return whether it may still run."""
@@ -126,7 +135,7 @@ class Fork(RowsFork):
     def _migrate(self, first: int, last: int, now: datetime, *, is_new: bool) -> Written:
         if not self._reserve_connection():
             return Written()
-        recording = self._new_recording(now)
+        recording = self._record_with(Recording(self._storage.guard, now, randbits(63)))
         try:
             self._storage.migrate_with(recording, first, last, is_new=is_new)
         except ScriptError as error:

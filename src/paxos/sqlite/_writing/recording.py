@@ -28,7 +28,7 @@ from paxos.sqlite._disk.connection_state import (
 )
 from paxos.sqlite._disk.failures import CALLBACK_DEPTH, code_of, is_deterministic, use_stack
 from paxos.sqlite._disk.owned_connection import COMMAND, MIGRATION
-from paxos.sqlite._language.actions import action_of, may_write
+from paxos.sqlite._language.actions import Action, action_of, may_write
 from paxos.sqlite._language.constraints import deferred_violation
 from paxos.sqlite._language.sql import (
     SCHEMA_VERBS,
@@ -49,6 +49,7 @@ from paxos.sqlite._steps.changes import (
     encode,
     size_of_rows,
 )
+from paxos.sqlite._steps.checksums import Checksums
 from paxos.sqlite._steps.inputs import LiveInputs, ReadInputs
 from paxos.sqlite._steps.parameters import bound
 from paxos.sqlite._writing.replay import count_of, run_changes
@@ -92,13 +93,16 @@ class Recording(DatabaseCall):
 
     role = COMMAND
 
-    def __init__(self, guard: Guard, now: datetime, seed: int) -> None:
+    def __init__(
+        self, guard: Guard, now: datetime, seed: int, *, has_checksums: bool = False
+    ) -> None:
         super().__init__(guard)
         self._now = now.astimezone(UTC)
         self._seed = seed
         self._kind = Kind.COMMAND
         self._texts: dict[str, int] = {}
         self._statements: list[Statement] = []
+        self._checksums = Checksums() if has_checksums else None
         self._size = 0
         """A lower bound of their stored size."""
 
@@ -246,7 +250,8 @@ class Recording(DatabaseCall):
         self._has_written = True
 
     def _changes(self) -> Changes:
-        return Changes(sqlite3.sqlite_version, list(self._texts), self._statements)
+        checksums = None if self._checksums is None else self._checksums.values
+        return Changes(sqlite3.sqlite_version, list(self._texts), self._statements, checksums)
 
     def _begin(self) -> None:
         guard = self.guard
@@ -352,6 +357,8 @@ class Recording(DatabaseCall):
             guard.refuse(reason)
         text = guard.rewritten(sql, verb)
         self._count(STATEMENT_BYTES + (0 if text[1:] in self._texts else len(text) - 1))
+        is_summed = self._checksums is not None and verb not in SCHEMA_VERBS
+        guard.sum_rows(is_wanted=is_summed, before_change=self._make_way_for_triggers)
         statement = Statement(0, [])
         if guard.functions.mentions:
             statement.functions = self._functions_in(sql, verb)
@@ -367,6 +374,11 @@ class Recording(DatabaseCall):
         write.total = guard.connection.total_changes
         self._write = write
         return write
+
+    def _make_way_for_triggers(self) -> None:
+        self._read_ahead()
+        if self.guard.has_search:  # FTS5 may write its pages meanwhile
+            self._last_rowid = None
 
     def _pin_history(self) -> tuple[int, int]:
         """Return the history, which FTS5 would change if the next statement made it flush."""
@@ -456,6 +468,10 @@ class Recording(DatabaseCall):
             write.inputs.finish()
             statement.text = self._texts.setdefault(write.text[1:], len(self._texts))
             self._statements.append(statement)
+            if self._checksums is not None:
+                # What a failed statement had written before may depend on its query plan.
+                checksum = None if statement.error else guard.row_triggers.checksum
+                self._checksums.values.append(checksum)
         self._write = None
         if statement.rows and not self._is_ordinary_insert(statement):
             guard.check_rowids(write.text)
@@ -473,7 +489,7 @@ class Recording(DatabaseCall):
         self._last_rowid = None
         if write.verb in _SAVEPOINT_VERBS:
             if not statement.error:
-                self.journal.follow(action_of(write.text))
+                self._follow_savepoint(action_of(write.text))
             self._last_rowid = None if guard.has_search else before
             return
         self._has_written = True
@@ -491,6 +507,11 @@ class Recording(DatabaseCall):
         is_of_row = not guard.has_search or (count != 0 and inserts_rows(write.text))
         statement.rowid = rowid if is_of_row and rowid != before else None
         self._last_rowid = rowid
+
+    def _follow_savepoint(self, action: Action) -> None:
+        self.journal.follow(action)
+        if self._checksums is not None:
+            self._checksums.follow(action.verb, len(self.journal.savepoints))
 
     def _read_ahead(self) -> None:
         for reference in list(self.cursors):

@@ -4,6 +4,7 @@ SQLite cannot commit a part of a transaction. So before steps that are not chose
 savepoint, a *mark*. Before a commit, it rolls back to one, and later runs those steps again.
 """
 
+import logging
 import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
@@ -12,9 +13,11 @@ from typing import Protocol
 from paxos.sqlite._calls.guard import Guard
 from paxos.sqlite._steps.changes import is_migration
 from paxos.sqlite._writing.recording import Recording
-from paxos.sqlite._writing.replay import replay
+from paxos.sqlite._writing.replay import MismatchError, replay
 from paxos.state_machine._database.rows import step_mark
 from paxos.state_machine._database.storage import Progress, Space
+
+log = logging.getLogger("paxos.runtime")
 
 
 class WriterStorage(Protocol):
@@ -51,6 +54,9 @@ class OpenSteps:
         self.chosen = 0
         """How many of the first `steps` are chosen."""
 
+        self.accepted = 0
+        """How many of the first `steps` may write other rows than on their leader."""
+
         self.held = 0
         """How many of the first `steps` the connection holds."""
 
@@ -64,6 +70,7 @@ class OpenSteps:
         """Whether it is unknown what it holds."""
 
         self._storage = storage
+        self._has_warned = False
 
     @property
     def is_lost(self) -> bool:
@@ -94,6 +101,7 @@ class OpenSteps:
         has_migrated = is_migration(self.steps[self.chosen - 1])
         del self.steps[: self.chosen]
         self.chosen = 0
+        self.accepted = 0
         self.held = 0
         self.marks.clear()
         if has_migrated:
@@ -142,9 +150,20 @@ class OpenSteps:
         else:
             self._storage.begin()
         self.is_torn = True
-        replay(self._storage.guard, statements)
+        replay(self._storage.guard, statements, self._on_difference)
         self.held += 1
         self.is_torn = False
+
+    def _on_difference(self, error: MismatchError) -> None:
+        if self.held >= self.accepted:
+            raise error
+        if not self._has_warned:
+            self._has_warned = True
+            log.warning(
+                "this node keeps rows that differ from those that clients have seen, because of "
+                "accept_changed_replay. The first difference: %s",
+                error,
+            )
 
     def _mark(self) -> None:
         self._storage.begin()

@@ -37,6 +37,7 @@ _CLOSED: Final = "the database is closed: its node has stopped, or installed a s
 class _Step(NamedTuple):
     statements: bytes
     progress: Progress
+    accepts_differences: bool
 
 
 class _Export:
@@ -48,6 +49,8 @@ class _Export:
 
 class Writer(Rows):
     """The event loop only appends to its queue. All else happens under its lock."""
+
+    release = sqlite3.sqlite_version
 
     def __init__(self, storage: WriterStorage, progress: Progress) -> None:
         """The storage has committed this progress."""
@@ -81,7 +84,8 @@ class Writer(Rows):
             return
         self._appended += 1
         self._appended_bytes += len(statements)
-        self._queue.append(_Step(statements, Progress(self._appended, version)))
+        progress = Progress(self._appended, version)
+        self._queue.append(_Step(statements, progress, self.accepts_differences))
         if not self.is_deferred:
             self.catch_up()
 
@@ -273,6 +277,8 @@ class Writer(Rows):
                 self._commit()
             transaction.steps.append(item.statements)
         transaction.chosen += 1
+        if item.accepts_differences:
+            transaction.accepted = transaction.chosen
         self._progress = item.progress
         if transaction.held < transaction.chosen:
             transaction.hold(transaction.chosen)
