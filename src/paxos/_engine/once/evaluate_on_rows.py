@@ -16,6 +16,7 @@ from paxos.state_machine._evaluation.limits import (
     size_of_effect,
     too_many_changes,
 )
+from paxos.state_machine._levels import LEVEL_2
 from paxos.state_machine._once.records import Migration, RecordStep
 from paxos.state_machine._operator.calls import DRY_RUN_HEADS
 from paxos.state_machine._tree.tree import Tree
@@ -83,7 +84,12 @@ class EvaluateOnRows(Evaluate):
             return evaluations[0].is_undone
 
         used_before = self._rows.used_bytes() if self.conditions.is_full else 0
-        written = self._rows.run(run_command, context.now, migrates=task.migration_seconds > 0)
+        written = self._rows.run(
+            run_command,
+            context.now,
+            migrates=task.migration_seconds > 0,
+            has_checksums=self.conditions.format_level >= LEVEL_2,
+        )
         self._written = Written()
         self._kept_error = None
         if not evaluations:

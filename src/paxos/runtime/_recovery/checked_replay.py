@@ -31,7 +31,7 @@ from paxos.state_machine._calls.sessions import ActivateVersion, Migrate, decode
 from paxos.state_machine._disk.stored import disk_machine_in, durable_receipts
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._inspection.checksums import Checksummer
-from paxos.state_machine._replica.replica import Replica
+from paxos.state_machine._replica.replica import Replica, executor_of
 from paxos.state_machine._replica.snapshots import MAX_COMPARED, Description
 from paxos.store._disk_tasks import DiskTask, FinishSnapshot, InstallFetched
 from paxos.store._log_store import LogStore, files_of
@@ -65,6 +65,8 @@ class CheckedReplay:
         self.former_handles = handles_in(record)
 
         logged = range(self._snapshot_below, store.state.first + len(store.state.votes))
+        if accepts_changes:
+            executor_of(replica).accepts_rows_below = logged.stop
         self._check = ReplayCheck(
             replica, record, logged, accepts_loss=accepts_loss, accepts_changes=accepts_changes
         )

@@ -46,7 +46,14 @@ class RowsFork(ABC):
         """Run the chosen steps that are queued. Unless stale, then let a function run commands."""
 
     @abstractmethod
-    def run(self, command: Callable[[], bool], now: datetime, *, migrates: bool = False) -> Written:
+    def run(
+        self,
+        command: Callable[[], bool],
+        now: datetime,
+        *,
+        migrates: bool = False,
+        has_checksums: bool = True,
+    ) -> Written:
         """Run a command, which returns whether it is undone, and never raises. `end` follows.
 
         One that `migrates` must be the only step that is not chosen.
@@ -77,6 +84,12 @@ class Rows(ABC):
 
     mismatch: str = ""
     """How a statement has differed from its record. From then on, the rows no longer change."""
+
+    accepts_differences: bool = False
+    """Whether the steps that are appended now may write other rows than their records say."""
+
+    release: str = ""
+    """That of the software which runs the statements. Another one may not have the `mismatch`."""
 
     is_closed: bool = False
     """Whether the node has stopped, or replaced the rows. That is no error for a running job."""

@@ -149,6 +149,9 @@ class Executor[M: StateMachine]:
         self.defers_rows = False
         """Whether a service runs the statements of records later: see `Rows.is_deferred`."""
 
+        self.accepts_rows_below = 0
+        """The SQL of earlier slots may write other rows than their records say."""
+
         self.sessions = Sessions(limits)
         self.supported_level = NEWEST_LEVEL
         """The highest format level that this node may apply."""
@@ -486,7 +489,9 @@ class Executor[M: StateMachine]:
         applier = Applier(recorded, self.sessions, self.incidents, self._slot)
         try:
             if recorded.receipts is not None:
-                recorded.receipts.rows.is_deferred = self.defers_rows
+                rows = recorded.receipts.rows
+                rows.is_deferred = self.defers_rows
+                rows.accepts_differences = self._slot < self.accepts_rows_below
             outcomes = applier.apply(part)
         except BaseException as error:  # noqa: BLE001 - an interrupt also leaves half a change
             self._fail(error)
