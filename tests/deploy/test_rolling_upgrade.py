@@ -135,3 +135,38 @@ def test_a_node_of_the_previous_release_cannot_be_added_after_the_switch(hosts, 
         assert hosts.wait_for_exit("D") != 0
         assert ASKS_FOR_NEWER_CODE in hosts.log_of("D")
         assert len(status_of(hosts)["nodes"]["A"]["members"]) == len(NODES)
+
+
+COUNTER = """
+from paxos.state_machine import TypedStateMachine, command
+
+class Counter(TypedStateMachine):
+    count: int = 0
+
+    @command
+    def add(self) -> None:
+        self.count += 1
+"""
+
+BULK_WORK = """
+from paxos import blocking
+
+with blocking.connect() as cluster:
+    cluster.transact(lambda tx: [tx.queue[int]("jobs").put(number) for number in range(9)])
+    jobs = cluster.queue[int]("jobs").receive_many(9)
+    for job in jobs:
+        job.ack(wait=job is jobs[-1])
+    print(len(jobs), cluster.queue[int]("jobs").size())
+"""
+
+
+def test_a_new_client_adds_the_objects_to_old_nodes_and_uses_their_commands(tmp_path, old):
+    counter, work = tmp_path / "counter.py", tmp_path / "work.py"
+    counter.write_text(COUNTER)
+    work.write_text(BULK_WORK)
+    with Hosts.of(tmp_path, NODES) as hosts:
+        for node in NODES:
+            hosts.start(node, f"{old} node --node {node} --with {counter}:Counter")
+        hosts.wait_until_healthy()
+        hosts.run(f"{old} call --with {counter}:Counter add")
+        assert hosts.run(f"python {work}").split() == ["9", "0"]

@@ -17,6 +17,7 @@ from msgspec.msgpack import encode
 from paxos import runtime
 from paxos._engine.client.operations import OnLate, Priority
 from paxos._engine.pacing.defaults import DEFAULT_TIMEOUT, LARGEST_COMMAND_BYTES
+from paxos._history.rolling_upgrade import usable_version
 from paxos.errors import MisuseError, PaxosError
 from paxos.objects._client.contexts import timed
 from paxos.objects._client.deadlines import (
@@ -39,6 +40,7 @@ from paxos.objects._node.combined import MARK, EmptyMachine, MachineWithObjects
 from paxos.objects._values.past_reads import PastReads
 from paxos.objects._waiting.waits import Waits
 from paxos.objects._waiting.watch import ChangePoller
+from paxos.runtime._client.client_driver import has_switched_formats
 from paxos.runtime._client.inquiries import ONE_TRY_TIMEOUT
 from paxos.runtime._client.log_client import POLL_TIMEOUT, LogClient, watch_query
 from paxos.runtime._config.cluster_file import Cluster
@@ -51,6 +53,7 @@ from paxos.runtime._errors import (
 from paxos.state_machine._calls.sessions import RequestError
 from paxos.state_machine._classes.application import Call, TypedStateMachine
 from paxos.state_machine._errors import UnknownCommandError
+from paxos.state_machine._levels import LEVEL_1, LEVEL_2
 from paxos.state_machine._types.versions import version_of
 lazy from paxos.state_machine._once.reading import read_machine
 
@@ -592,7 +595,8 @@ class ObjectClient:
         This retries while a member may run without objects, as during a rolling deploy. At the
         timeout, it raises `RefusedError`, which names such members.
         """
-        version = version_of(objects=Objects.version, own=1)
+        level = LEVEL_2 if has_switched_formats(self.client) else LEVEL_1
+        version = usable_version(version_of(objects=Objects.version, own=1), level)
         deadline = min(deadline, deadline_after(self.timeout))
         while True:
             sent_at = now()
