@@ -31,10 +31,10 @@ def bind(machine: Any, method: AnyMethod) -> Callable[..., Any]:
     changes: Changes | None = getattr(machine, Changes.KEY, None)
     if changes is None or changes.journal.is_open or changes.journal.is_bypassed:
         return bound  # it is part of the call that is running
+    if method.kind == "query" and not (machine._declaration.may_run_once and is_plain(machine)):
+        return changes.isolated(bound)  # as in `read_local`, which must inspect no type
     if runs_once(machine):
         return _as_on_leader(machine, method, bound)
-    if method.kind == "query":
-        return changes.isolated(bound)
     return _as_on_every_node(machine, method, bound)
 
 
