@@ -1,4 +1,4 @@
-"""Executes each row of the table of conversions in `docs/reference/objects.md`."""
+"""Executes each row of the table of conversions in `docs/reference/types.md`."""
 
 from collections import OrderedDict, defaultdict, deque
 from dataclasses import dataclass, field, make_dataclass
@@ -169,7 +169,7 @@ ROWS = {
 
 
 def test_each_row_of_the_manual_has_examples():
-    page = (ROOT / "docs/reference/objects.md").read_text()
+    page = (ROOT / "docs/reference/types.md").read_text()
     table = page.split("| Written | Read back |\n|---|---|\n")[1].split("\n\n")[0]
     for line, row in zip(table.splitlines(), ROWS, strict=True):
         assert line.startswith(f"| {row}")

@@ -19,6 +19,7 @@ NEW_BYTES = {
     "dataclass with containers: Argument",  # the same fields, which 0.12.0 has sorted
     "dataclass with containers: Timer",
     "dataclass with containers: Result",
+    "whole float: Job",  # the worker converts it
     "frozendict: State",  # a new attribute no longer depends on Pydantic
     "model with JSON: State",  # the schema no longer has places for its parts
 }

@@ -20,7 +20,7 @@ from paxos.state_machine._classes.application import (
     Call,
     MachineMethod,
 )
-from paxos.state_machine._types.descriptions import ContainerType, MappingType, describe
+from paxos.state_machine._types.descriptions import ContainerType, describe
 from paxos.state_machine._types.layouts import unknown_fields
 from paxos.state_machine._types.reading import Reader, is_beyond_msgspec, load
 from paxos.state_machine._types.schemas import signature_without_self
@@ -117,9 +117,8 @@ def _load(annotation: Any, data: object) -> object:
     declared = describe(annotation)
     if not isinstance(declared, ContainerType):
         return load(annotation, data)
-    plain: Any = dict if isinstance(declared, MappingType) else list
-    plain_type = plain[*(part.annotation for part in declared.parts)]
-    return declared.make(json_decoder(plain_type, dec_hook=_load).decode(msgspec.json.encode(data)))
+    decoder = json_decoder(declared.plain_form, dec_hook=_load)
+    return declared.make(decoder.decode(msgspec.json.encode(data)))
 
 
 def _check_fields(name: str, text: str, annotation: Any) -> None:

@@ -70,7 +70,7 @@ NOT_PAIRS: Final = "`update` takes a mapping, or pairs of a key and a value"
 class Dict[K, V](SharedObject):
     """A replicated dict. Get one with `cluster.dict[str, int]("stock")`.
 
-    Keys and values can have any type that msgspec supports. Each call changes one key atomically.
+    Keys and values can have any supported type. Each call changes one key atomically.
     To change several together, use `ObjectCluster.transact`. Iterating yields the current keys.
     """
 

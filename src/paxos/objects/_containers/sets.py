@@ -20,7 +20,7 @@ from paxos.state_machine._types.serializers import Timeout
 class Set[V](SharedObject):
     """A replicated set. Get one with `cluster.set[str]("seen")`.
 
-    Items can have any hashable type that msgspec supports. Iterating yields the items of a `copy`.
+    Items can have any supported type that is hashable. Iterating yields the items of a `copy`.
     """
 
     word: ClassVar[str] = "set"

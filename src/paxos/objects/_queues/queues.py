@@ -42,7 +42,7 @@ class QueueOptions(TypedDict, total=False):
 class Queue[V](SharedObject):
     """A replicated first-in, first-out queue. Get one with `cluster.queue[str]("jobs")`.
 
-    Items can have any type that msgspec supports.
+    Items can have any supported type.
     """
 
     word: ClassVar[str] = "queue"

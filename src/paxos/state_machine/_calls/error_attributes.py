@@ -41,11 +41,9 @@ def tag_attribute(cls: Any, name: str, value: object, max_items: int) -> Tagged:
     with suppress(_NeedsAnnotationError):
         return _tag(value, iter(range(max_items)))
     codec = _codec_of(cls, name)
-    data = codec.dump(value)
-    if len(data) > max_items:
+    if len(codec.dump(value)) > max_items:
         raise OverflowError("too many bytes")
-    codec.check(value, codec.read(data))
-    return _ANNOTATED, data
+    return _ANNOTATED, codec.checked(value)
 
 
 def _tag(value: Any, budget: Iterator[int]) -> Tagged:

@@ -14,7 +14,7 @@ from msgspec import Struct, structs
 from msgspec.structs import astuple, force_setattr
 
 from paxos.errors import MisuseError
-from paxos.state_machine._classic.shapes import CollectionShape, RecordShape, Shape, View
+from paxos.state_machine._classic.shapes import ClassicShape, CollectionShape, RecordShape, View
 from paxos.state_machine._classic.undo import Journal
 from paxos.state_machine._types.annotations import kind_of
 from paxos.state_machine._types.versions import since_in
@@ -37,7 +37,7 @@ _items_of: Final = dict[Any, Any].items
 
 
 def encode_lazily(
-    attributes: list[tuple[Shape, Any]], version: int, journal: Journal, *, stays: bool
+    attributes: list[tuple[ClassicShape, Any]], version: int, journal: Journal, *, stays: bool
 ) -> Iterator[bytes]:
     """Return the encoded parts of these values as they are now.
 
@@ -67,7 +67,7 @@ def encode_lazily(
     return chunks
 
 
-def _encode_restorable(shape: Shape, part: Any, version: int) -> bytes:
+def _encode_restorable(shape: ClassicShape, part: Any, version: int) -> bytes:
     """Encode a part in the form that it will have after a restore.
 
     For example, an int that `heapq` has put into a list of floats is encoded as a float. Raises
@@ -99,7 +99,9 @@ class _Splitter:
     version: int
     journal: Journal
 
-    def parts(self, shape: Shape, value: Any, *, is_attribute: bool = False) -> Iterator[Any]:
+    def parts(
+        self, shape: ClassicShape, value: Any, *, is_attribute: bool = False
+    ) -> Iterator[Any]:
         """Yield copies of a large dict, list or struct in parts, and of anything else as a whole.
 
         Each part of a nested value repeats the key or struct around it, without its other dicts and
@@ -211,7 +213,7 @@ class _Splitter:
         copies = [field.copy(contents[name], self.view) for name, field in growing.items()]
         return self._size(copies) > PART_BYTES
 
-    def _weight(self, shape: Shape | None, values: list[Any]) -> int:
+    def _weight(self, shape: ClassicShape | None, values: list[Any]) -> int:
         """Count these values and their nested items. Stop counting once the limit is exceeded.
 
         `shape` is the shape of each value, or None if they are immutable, and count as one each.

@@ -14,7 +14,7 @@ from msgspec import inspect
 
 from paxos.codec._decoders import type_info
 from paxos.errors import MisuseError
-from paxos.state_machine._classic.shapes import CollectionShape, RecordShape, Shape
+from paxos.state_machine._classic.shapes import ClassicShape, CollectionShape, RecordShape
 from paxos.state_machine._classic.undo import Journal
 from paxos.state_machine._types import encoded
 from paxos.state_machine._types.encoded import Record, Slot
@@ -23,7 +23,7 @@ Strings: TypeAlias = dict[str | bytes, str | bytes]
 """One copy of each string in the tuple keys that a restore has decoded so far."""
 
 
-def hold_parts(shape: Shape, parts: list[bytes], strings: Strings, journal: Journal) -> Any:
+def hold_parts(shape: ClassicShape, parts: list[bytes], strings: Strings, journal: Journal) -> Any:
     """Return the value that these parts encode, as a part of the state.
 
     A dict is converted part by part, so that its plain values do not all exist at once.
@@ -38,7 +38,7 @@ def hold_parts(shape: Shape, parts: list[bytes], strings: Strings, journal: Jour
     return held
 
 
-def decode_parts(shape: Shape, parts: list[bytes], strings: Strings) -> Any:
+def decode_parts(shape: ClassicShape, parts: list[bytes], strings: Strings) -> Any:
     """Return the value that these parts encode.
 
     Where the type allows it, this decodes one part at a time, so that other threads can run.

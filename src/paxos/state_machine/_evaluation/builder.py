@@ -16,7 +16,7 @@ from paxos.state_machine._evaluation.containers import (
     ListShape,
     SetShape,
 )
-from paxos.state_machine._evaluation.records import Field, RecordShape, Step, Unknown
+from paxos.state_machine._evaluation.records import CompositeShape, Field, Step, Unknown
 from paxos.state_machine._evaluation.schema import Schema, SchemaError, StoredField
 from paxos.state_machine._evaluation.shapes import (
     Adapted,
@@ -76,8 +76,8 @@ class Builder:
 
         self._schema = schema
         self._shapes: list[Shape] = []
-        self._records: dict[tuple[str, Any, bool], RecordShape] = {}
-        self._enclosing: list[RecordShape] = []
+        self._records: dict[tuple[str, Any, bool], CompositeShape] = {}
+        self._enclosing: list[CompositeShape] = []
         self._recursive: dict[Any, str] = {}
         """The place that describes each recursive class of the present attribute."""
 
@@ -94,14 +94,14 @@ class Builder:
     def finish(self) -> None:
         """Complete all shapes. A default is encoded in Python, since msgspec may not be usable."""
         for shape in self._shapes:
-            if not shape.parts and not isinstance(shape, RecordShape | Tuple):
+            if not shape.parts and not isinstance(shape, CompositeShape | Tuple):
                 shape.finish()
         for settle in self._defaults:
             settle()
         for shape in self._shapes:
             shape.finish()
         for shape in self._shapes:
-            if isinstance(shape, RecordShape):
+            if isinstance(shape, CompositeShape):
                 shape.speed_up()
             elif isinstance(shape, Keyed):
                 is_uniform = self._schema.declare_key_format(shape.key.place, _format_of(shape.key))
@@ -240,7 +240,7 @@ class Builder:
             return self._records[key]
         if len(self._enclosing) > _MAX_DEPTH:
             raise MisuseError(f"the type of {place:.100} is nested too deeply: flatten it")
-        record = self._added(RecordShape(place, declared.plain, description), declared)
+        record = self._added(CompositeShape(place, declared.plain, description), declared)
         self._records[key] = record
         outer_containers = self._containers
         self._containers = []
@@ -261,7 +261,7 @@ class Builder:
             stored.recursions.setdefault(place, self._recursive[annotation])
         return stored.recursions.get(place, place)
 
-    def _define(self, record: RecordShape, declared: CompositeType, example: Any) -> None:
+    def _define(self, record: CompositeShape, declared: CompositeType, example: Any) -> None:
         description = record.description
         owner = description.cls.__name__
         removed = removed_from(description.cls)
@@ -315,7 +315,7 @@ def _constant_default(field: descriptions.Field) -> Any:
 
 
 def _settle_default(
-    record: RecordShape, index: int, stored: StoredField, value: Any, *, is_new: bool
+    record: CompositeShape, index: int, stored: StoredField, value: Any, *, is_new: bool
 ) -> None:
     """Store the first default of a field, and use it for the records that lack the field."""
     field = record.fields[index]
@@ -397,13 +397,13 @@ def _factory_of(item: Shape) -> Callable[[], Any] | None:
 
 def _can_index(key: Shape) -> bool:
     """Whether each stored key decodes to a constant, which equals no other stored key."""
-    records = [shape for shape in key.reachable() if isinstance(shape, RecordShape)]
+    records = [shape for shape in key.reachable() if isinstance(shape, CompositeShape)]
     are_distinct = all(each.description.compares_fields and not each.unknown for each in records)
     return are_distinct and not key.is_mutable
 
 
 def _format_of(key: Shape) -> str:
     """Describe what the bytes of a key depend on, besides its value."""
-    records = [shape for shape in key.reachable() if isinstance(shape, RecordShape)]
+    records = [shape for shape in key.reachable() if isinstance(shape, CompositeShape)]
     steps = [encode([field.step for field in record.fields]).hex() for record in records]
     return " ".join(["exact" if key.is_exact else "inexact", *steps])

@@ -14,7 +14,7 @@ from msgspec import Struct
 from msgspec.structs import force_setattr
 
 from paxos.state_machine._evaluation.containers import Container
-from paxos.state_machine._evaluation.records import RecordShape
+from paxos.state_machine._evaluation.records import CompositeShape
 from paxos.state_machine._evaluation.shapes import Shape
 
 type Source = Callable[[], list[Any]]
@@ -33,7 +33,7 @@ def can_copy(shape: Shape, depth: int = 0) -> bool:
         if shape.kind is list:
             return can_copy(shape.item, depth + 1)
         return not any(part.is_mutable for part in shape.parts)
-    if not isinstance(shape, RecordShape) or not shape.has_only_fields:
+    if not isinstance(shape, CompositeShape) or not shape.has_only_fields:
         return False
     return all(can_copy(part, depth + 1) for part in shape.parts)
 
@@ -42,7 +42,7 @@ def source_of(shape: Shape, values: list[Any]) -> Source:
     """Take over values that were just decoded."""
     if not shape.is_mutable:
         return lambda: values
-    if isinstance(shape, RecordShape):
+    if isinstance(shape, CompositeShape):
         return _of_records(shape, values)
     if isinstance(shape, Container) and shape.item.is_mutable:
         items = source_of(shape.item, list(chain.from_iterable(values)))
@@ -51,7 +51,7 @@ def source_of(shape: Shape, values: list[Any]) -> Source:
     return lambda: list(map(shape.kind.copy, values))
 
 
-def _of_records(shape: RecordShape, records: list[Any]) -> Source:
+def _of_records(shape: CompositeShape, records: list[Any]) -> Source:
     cls: Any = shape.kind
     fields = [field for field in shape.fields if field.shape.is_mutable]
     assign: Callable[[Any, str, Any], None] = object.__setattr__

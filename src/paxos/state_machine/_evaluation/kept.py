@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from paxos.errors import MisuseError
 from paxos.state_machine._evaluation.execution import Execution
-from paxos.state_machine._evaluation.records import RecordShape
+from paxos.state_machine._evaluation.records import CompositeShape
 from paxos.state_machine._evaluation.shapes import Seen, Shape, View
 from paxos.state_machine._types.composites import cached_properties
 from paxos.state_machine._types.contents import Contents
@@ -158,7 +158,7 @@ def _has_changed(contents: Contents, shape: Shape) -> bool:
     """Reading a `cached_property` also changes a record, but not its state."""
     if not contents.has_changed():
         return False
-    cached = cached_properties(shape.kind) if isinstance(shape, RecordShape) else None
+    cached = cached_properties(shape.kind) if isinstance(shape, CompositeShape) else None
     if not cached:
         return True
     now = Contents(contents.value)

@@ -10,7 +10,7 @@ from msgspec import NODEFAULT, UNSET, Raw, ValidationError, msgpack
 from paxos.codec._decoders import msgpack_decoder
 from paxos.errors import MisuseError
 from paxos.state_machine._evaluation.overwritten import assigned_attributes, check_not_overwritten
-from paxos.state_machine._evaluation.shapes import Anything, Seen, Shape, encode
+from paxos.state_machine._evaluation.shapes import Anything, EnumShape, Seen, Shape, encode
 from paxos.state_machine._tree.nodes import (
     NIL,
     Node,
@@ -52,7 +52,7 @@ class Decoded(NamedTuple):
     """The stored form of a record that the running command has decoded."""
 
     record: Any
-    shape: RecordShape
+    shape: CompositeShape
     node: Node
     unknown: dict[Step, Node]
 
@@ -61,7 +61,7 @@ ORIGINS: Final = ContextVar[dict[int, Decoded] | None]("origins", default=None)
 """By the ID of each record that holds more than its fields. Only a command needs them."""
 
 
-class RecordShape(Shape):
+class CompositeShape(Shape):
     """A map from the stored names of its fields, after the tag of a struct that has one.
 
     A named tuple or an `array_like` struct is an array instead, in the order of the schema.
@@ -249,14 +249,19 @@ class RecordShape(Shape):
             self._check_not_reset(value)
         if self.has_extras:
             self._extra.inspect_all(value.__pydantic_extra__.values(), seen)
-        for field in self._inspected:
-            item = self._get(value, field.name)
-            if item is not UNSET:
-                field.shape.inspect(item, seen)
+        for name, intact, inspect in self._inspected:
+            item = self._get(value, name)
+            if item.__class__ is not intact and item is not UNSET:
+                inspect(item, seen)
 
     @cached_property
-    def _inspected(self) -> list[Field]:
-        return [field for field in self.fields if field.shape.is_inspected]
+    def _inspected(self) -> list[tuple[str, type | None, Callable[[Any, Seen], None]]]:
+        """For each such field: its name, a class that needs no inspection, and the method."""
+        shapes = {field.name: field.shape for field in self.fields if field.shape.is_inspected}
+        return [
+            (name, shape.kind if isinstance(shape, EnumShape) else None, shape.inspect)
+            for name, shape in shapes.items()
+        ]
 
     def _check_not_reset(self, record: Any) -> None:
         origin = (ORIGINS.get() or {}).get(id(record))

@@ -305,6 +305,10 @@ class EnumShape(Shape):
         if value.__class__ is not self.kind:
             self.check_intact(value)
 
+    def inspect_all(self, values: Iterable[Any], seen: Seen) -> None:
+        others = [value for value in values if type(value) is not self.kind]
+        super().inspect_all(others, seen)
+
 
 class Anything(Shape):
     """A place without a type. It holds only what MessagePack returns in the same form."""

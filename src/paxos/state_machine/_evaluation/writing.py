@@ -10,7 +10,7 @@ from msgspec import UNSET
 from paxos.errors import MisuseError
 from paxos.state_machine._evaluation.containers import SetShape
 from paxos.state_machine._evaluation.limits import MAX_CHANGE_BYTES, too_many_changes
-from paxos.state_machine._evaluation.records import ORIGINS, RecordShape, entries_in
+from paxos.state_machine._evaluation.records import ORIGINS, CompositeShape, entries_in
 from paxos.state_machine._evaluation.shapes import Anything, Shape, encode
 from paxos.state_machine._evaluation.views import BaseView
 from paxos.state_machine._tree.changes import DELETE, MOVE_FIRST, SET, SPLICE, Change, differences
@@ -25,7 +25,7 @@ _HUGE: Final = MAX_CHANGE_BYTES
 """A longer string is measured before it is encoded."""
 
 
-class Changes:
+class TreeChanges:
     """The changes of one command. Adding one raises `MisuseError` once they are too large."""
 
     __slots__ = ("found", "growth", "leaf_bytes", "size")
@@ -81,7 +81,7 @@ class Changes:
     def _update_record(self, shape: Shape, old: Node, value: Any, path: Path) -> bool:
         """Write a large record field by field. Return False if that is not possible."""
         record = shape.of_node(old)
-        if not isinstance(record, RecordShape) or not _has_same_fields(record, old, value):
+        if not isinstance(record, CompositeShape) or not _has_same_fields(record, old, value):
             return False
         if record.description.post_init is not None:  # as decoding would, it checks and derives
             record.description.post_init(value)
@@ -165,7 +165,7 @@ def _screen_of(shape: Shape) -> Callable[[Any], bool]:
 
 def _paths_in(shape: Shape) -> list[str]:
     """Return the dotted names of all scalars in a record, or none if they depend on its value."""
-    if not isinstance(shape, RecordShape):
+    if not isinstance(shape, CompositeShape):
         return []
     paths: list[str] = []
     for field in shape.fields:
@@ -186,7 +186,7 @@ def _check_growth(value: Any, old: Node | None) -> None:
         raise too_many_changes()
 
 
-def _has_same_fields(shape: RecordShape, old: Node, record: Any) -> bool:
+def _has_same_fields(shape: CompositeShape, old: Node, record: Any) -> bool:
     """Whether a record can be written by setting the fields of this branch."""
     if record.__class__ is not shape.kind or not shape.may_be(old) or shape.has_extras:
         return False

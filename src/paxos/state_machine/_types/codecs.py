@@ -93,45 +93,36 @@ class Codec[T]:
             return needs_writer(part) or (omits_unset and is_model)
 
         relevant = self.type.leading_to(lambda part: is_special(part) or is_datetime(part))
+        if not relevant:
+            return
         writer = Writer(self.dump, relevant, sorts=sorts, omits_unset=omits_unset)
         write = partial(writer.write, declared=self.type)
         if any(map(is_special, relevant)):
             self.dump = write
             self.dump_key = partial(write, is_key=True)
-        elif relevant:
+        else:
             self.dump = keeping_offsets(self.type, self.dump, write)
 
     def encode(self, value: T) -> bytes:
-        """Encode a value, unless it would be read back as something else."""
-        if type(value) is OrderedDict:
-            value = in_order(value)
-        data = self.dump(value)
-        if len(data) < _SCREENED_BYTES or not self._is_verbatim(value, data):
+        """Encode a value with its stored names, unless it would be read back as something else."""
+        return self.with_stored_names(self.checked(value))
+
+    def checked(self, value: T) -> bytes:
+        """Like `dump`, unless the value would be read back as something else."""
+        data = self.dump(in_order(value) if type(value) is OrderedDict else value)
+        if len(data) < _SCREENED_BYTES or self._has_any or not self._is_exact(value):
             self.check(value, self.read(data))
-        return self.with_stored_names(data)
-
-    def copy(self, value: T) -> T:
-        """Return a value as it would be read back, unless that is something else."""
-        decoded = self.read(self.dump(value))
-        self.check(value, decoded)
-        return decoded
-
-    def _is_verbatim(self, value: T, data: bytes) -> bool:
-        if self._screen is None or not self._screen.passes(value):
-            return False
-        if self._has_any:
-            self.read(data)  # a key may be unhashable in its plain form
-        return True
+        return data
 
     def check(self, value: object, decoded: object) -> None:
         """Raise `AlteredError` unless a value has come back intact."""
-        if self.has_reliable_equality:
-            if are_equal(value, decoded):
-                return
-        elif self._screen is not None and self._screen.passes(value) and not self._has_any:
+        if self.has_reliable_equality and are_equal(value, decoded):
             return
-        if not is_exact_copy(value, decoded):
+        if not self._is_exact(value) and not is_exact_copy(value, decoded):
             check_round_trip(value, decoded, self.type, Conversions.OUTSIDE_MODELS)
+
+    def _is_exact(self, value: object) -> bool:
+        return self._screen is not None and self._screen.passes(value)
 
     def decode(self, data: bytes) -> T:
         """Decode a value, and skip the fields of newer code even where its class forbids them."""
@@ -192,7 +183,7 @@ class Codec[T]:
     def _screen(self) -> Screen | None:
         """None unless a value with exactly the declared classes is sure to be read back."""
         if self.is_native and all(map(_is_inert, self.type.reachable)):
-            return Screen(self.type, set(self.type.reachable))
+            return Screen(self.type, self.type.leading_to(lambda it: not isinstance(it, AnyType)))
         return None
 
 
@@ -269,4 +260,4 @@ def _is_inert(declared: Type) -> bool:
     """Whether decoding runs none of the user's code, and checks nothing but classes."""
     if isinstance(declared, CompositeType):
         return declared.composite.is_native and declared.composite.post_init is None
-    return not declared.constraints
+    return not declared.constraints and not is_json_value(declared.plain)

@@ -226,7 +226,7 @@ def _model(cls: Any) -> Composite:
             field = field._replace(factory=each.default_factory)
         fields.append(field)
     extra = cls.model_config.get("extra")
-    has_other_values = cls.__private_attributes__ or extra == "allow"
+    has_other_values = getattr(cls, "__private_attributes__", None) or extra == "allow"
     return Composite(
         cls=cls,
         fields=fields,

@@ -7,7 +7,7 @@ recursive. `docs/reference/types.md` lists the types.
 from collections import Counter, OrderedDict, abc, defaultdict, deque
 from collections.abc import Callable, Iterable
 from datetime import date, datetime
-from enum import Enum, auto
+from enum import Enum, IntEnum, auto
 from functools import partial
 from types import NoneType
 from typing import Annotated, Any, Final, Literal, NamedTuple, Union, cast, get_args
@@ -184,6 +184,12 @@ class ContainerType(Type):
         greatest = [meta.max_length for meta in self.constraints if meta.max_length is not None]
         return max(least, default=0), min(greatest, default=None)
 
+    @property
+    def plain_form(self) -> Any:
+        """The annotation of the list or the dict that has the same encoding."""
+        plain: Any = dict if self.form == "map" else list
+        return plain[*(part.annotation for part in self.parts)]
+
     def make(self, contents: Any = ()) -> Any:
         """Return a value with the contents of a list or a dict."""
         if self.cls is not defaultdict:
@@ -219,7 +225,7 @@ class TupleType(Type):
         return self.parts[step] if step in range(len(self.parts)) else ANY
 
 
-class Names(Enum):
+class Names(IntEnum):
     """The names that fields have in an encoded value."""
 
     OWN = auto()

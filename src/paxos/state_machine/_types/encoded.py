@@ -45,15 +45,17 @@ def length_of(data: bytes) -> int:
 
 def items_of(data: bytes) -> list[bytes]:
     """Return the encoded items of an array."""
-    return [bytes(item) for item in _decode_items(data)]
+    return list(map(bytes, _decode_items(data)))
 
 
 def parts_of(data: bytes) -> list[bytes]:
     """Return the encoded items of an array, or the keys and values of a map in turn."""
-    if not is_map(data):
-        return items_of(data)
+    return _keys_and_values(data) if is_map(data) else items_of(data)
+
+
+def _keys_and_values(data: bytes) -> list[bytes]:
     body = data[_HEADER_BYTES.get(data[0], 1) :]
-    return items_of(_header(2 * length_of(data), _SHORT_ARRAY, _ARRAY_16, _ARRAY_32) + body)
+    return items_of(b"\xdd" + (2 * length_of(data)).to_bytes(4) + body)
 
 
 def with_parts(data: bytes, parts: list[bytes]) -> bytes:
@@ -67,7 +69,7 @@ def entries_of(data: bytes) -> list[tuple[bytes, bytes]]:
     """Return the encoded keys and values of a map. Raises `ValidationError` for another value."""
     if not data or not is_map(data):
         raise ValidationError("Expected `object`")
-    parts = parts_of(data)
+    parts = _keys_and_values(data)
     return list(zip(parts[::2], parts[1::2], strict=True))
 
 
@@ -85,7 +87,8 @@ def map_of(entries: Iterable[tuple[bytes, bytes]]) -> bytes:
 def slots_of(data: bytes) -> dict[Slot, bytes]:
     """Return everything in an encoded record, including its tag and any unknown fields."""
     if is_map(data):
-        return dict(entries_of(data))
+        parts = iter(_keys_and_values(data))
+        return dict(zip(parts, parts))  # noqa: B905 - `strict` is slow
     return dict(enumerate(items_of(data)))
 
 

@@ -43,6 +43,8 @@ def type_of(data: bytes, declared: Type, names: Names) -> Type | None:
     That is a union only if it has labels. Of any other, it is the member that fits best.
     """
     is_map = encoded.is_map(data)
+    if is_map and isinstance(declared, CompositeType) and not declared.composite.is_root_model:
+        return None if declared.composite.is_positional else declared  # the most frequent case
     if not is_map and not encoded.is_array(data):
         return None
     if isinstance(declared, UnionType) and declared.labels:

@@ -8,7 +8,8 @@ from functools import partial
 from types import NoneType
 from typing import Any, Final
 
-from msgspec import NODEFAULT, UNSET, ValidationError, msgpack
+from msgspec import NODEFAULT, UNSET, Raw, ValidationError, defstruct, field, msgpack
+from msgspec.structs import astuple
 
 from paxos.codec._decision import UNREADABLE
 from paxos.codec._decoders import msgpack_decoder
@@ -18,8 +19,6 @@ from paxos.state_machine._types.descriptions import (
     CompositeType,
     ContainerType,
     MappingType,
-    Names,
-    TupleType,
     Type,
     UnionType,
 )
@@ -70,7 +69,7 @@ class Reader:
         self._reads: dict[Type, Read] = {}
         self._prepare(root)
         self.read = self._reads[root]
-        self.is_native = len(self._reads) == 1
+        self.is_native = root not in self._in_python
         """Whether msgspec decodes all of it."""
 
     def _prepare(self, declared: Type) -> None:
@@ -78,70 +77,96 @@ class Reader:
             return
         is_model = isinstance(declared, CompositeType) and declared.composite.is_model
         if is_model or not declared.parts:
-            self._reads[declared] = self._native(declared)
+            self._reads[declared] = self._decoder(
+                Any if is_json_value(declared.plain) else declared.annotation
+            )
             return
         if declared not in self._in_python:
             with suppress(TypeError, NameError):  # as for a model in a union
-                self._reads[declared] = self._native(declared)
+                self._reads[declared] = self._decoder(declared.annotation)
                 return
-        self._reads[declared] = partial(self._method_for(declared), declared)
+        self._in_python.add(declared)
+        self._reads[declared] = partial(self._read_later, declared)  # it may contain itself
         for part in declared.parts:
             self._prepare(part)
+        if isinstance(declared, UnionType):
+            self._reads[declared] = partial(
+                self._labeled if declared.labels else self._union, declared
+            )
+        elif isinstance(declared, CompositeType):
+            self._reads[declared] = self._composite_reader(declared)
+        elif isinstance(declared, ContainerType):
+            self._reads[declared] = self._container_reader(declared)
+        else:
+            self._reads[declared] = partial(self._tuple, declared)
 
-    def _native(self, declared: Type) -> Read:
-        annotation = Any if is_json_value(declared.plain) else declared.annotation
+    def _read_later(self, declared: Type, data: bytes) -> Any:
+        return self._reads[declared](data)
+
+    def _decoder(self, annotation: Any) -> Read:
         return msgpack_decoder(annotation, strict=self._is_strict, dec_hook=load).decode
 
-    def _method_for(self, declared: Type) -> Callable[[Any, bytes], Any]:
-        if isinstance(declared, UnionType):
-            return self._labeled if declared.labels else self._union
-        if isinstance(declared, CompositeType):
-            return self._composite
-        return self._tuple if isinstance(declared, TupleType) else self._container
+    def _container_reader(self, declared: ContainerType) -> Read:
+        reads = [self._reads[part] for part in declared.parts]
 
-    def _container(self, declared: ContainerType, data: bytes) -> Any:
-        contents: Any
-        read = self._reads[declared.item]
-        if isinstance(declared, MappingType):
-            read_key = self._reads[declared.parts[0]]
-            contents = {read_key(key): read(item) for key, item in encoded.entries_of(data)}
-        else:
-            contents = list(map(read, encoded.items_of(data)))
+        def read_items(data: bytes) -> Any:
+            if isinstance(declared, MappingType):
+                return {reads[0](key): reads[1](item) for key, item in encoded.entries_of(data)}
+            return list(map(reads[0], encoded.items_of(data)))
+
+        is_native = self._in_python.isdisjoint(declared.parts)
+        read_plain = self._decoder(declared.plain_form) if is_native else read_items
         least, greatest = declared.lengths
-        if len(contents) < least or (greatest is not None and len(contents) > greatest):
-            raise ValidationError(f"The length {len(contents)} is not allowed")
-        return declared.make(contents)
 
-    def _tuple(self, declared: TupleType, data: bytes) -> tuple[Any, ...]:
+        def read(data: bytes) -> Any:
+            contents = read_plain(data)
+            if len(contents) < least or (greatest is not None and len(contents) > greatest):
+                raise ValidationError(f"The length {len(contents)} is not allowed")
+            return declared.make(contents)
+
+        return read
+
+    def _composite_reader(self, declared: CompositeType) -> Read:
+        """Let msgspec decode a struct of the same form, which leaves some fields encoded."""
+        composite = declared.composite
+        stand_ins: list[Any] = []
+        for index, (each, part, _, _) in enumerate(declared.fields):
+            is_required = each.default is NODEFAULT and each.factory is None
+            options = field(name=each.encoded_name, default=NODEFAULT if is_required else UNSET)
+            annotation = Raw if part in self._in_python else part.annotation
+            stand_ins.append((f"field{index}", annotation, options))
+        tag_field, tag = composite.tag or (None, None)
+        struct = defstruct(
+            composite.cls.__name__,
+            stand_ins,
+            kw_only=True,
+            array_like=composite.is_positional,
+            forbid_unknown_fields=composite.rejects_unknown,
+            tag_field=tag_field,
+            tag=tag,
+        )
+        decode = self._decoder(struct)
+        reads = [self._reads[it] if it in self._in_python else None for it in declared.parts]
+
+        def read(data: bytes) -> Any:
+            values: dict[str, Any] = {}
+            for each, rest, value in zip(composite.fields, reads, astuple(decode(data))):  # noqa: B905 - `strict` is slow
+                if value is not UNSET:
+                    values[each.name] = value if rest is None else rest(bytes(value))
+                elif each.factory is not None:
+                    values[each.name] = each.factory()
+                elif not composite.is_dict:
+                    values[each.name] = each.default
+            return composite.build(values)
+
+        return read
+
+    def _tuple(self, declared: Type, data: bytes) -> tuple[Any, ...]:
         items = encoded.items_of(data)
         if len(items) != len(declared.parts):
             raise ValidationError(f"Expected {len(declared.parts)} items, got {len(items)}")
         pairs = zip(declared.parts, items, strict=True)
         return tuple(self._reads[part](item) for part, item in pairs)
-
-    def _composite(self, declared: CompositeType, data: bytes) -> Any:
-        composite = declared.composite
-        slots: dict[Any, bytes] = dict(
-            enumerate(encoded.items_of(data))
-            if composite.is_positional
-            else encoded.entries_of(data)
-        )
-        for slot, tag in composite.encoded_tag.items():
-            if slots.pop(slot, tag) != tag:
-                raise ValidationError(f"This is not a {composite.cls.__name__}")
-        values: dict[str, Any] = {}
-        for slot, (field, field_type, _, _) in declared.slots[Names.OWN].items():
-            if slot in slots:
-                values[field.name] = self._reads[field_type](slots.pop(slot))
-            elif field.factory is not None:
-                values[field.name] = field.factory()
-            elif field.default is NODEFAULT:
-                raise ValidationError(f"Object missing required field `{field.name}`")
-            elif field.default is not UNSET or not composite.is_dict:
-                values[field.name] = field.default
-        if slots and composite.rejects_unknown:
-            raise ValidationError(f"Object contains unknown field `{name_of(next(iter(slots)))}`")
-        return composite.build(values)
 
     def _union(self, declared: UnionType, data: bytes) -> Any:
         problems: list[Exception] = []

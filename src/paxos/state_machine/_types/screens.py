@@ -10,7 +10,6 @@ from operator import attrgetter, itemgetter, methodcaller
 from typing import Any, Final
 
 from paxos.state_machine._types.descriptions import (
-    AnyType,
     ChoiceType,
     CollectionType,
     CompositeType,
@@ -24,6 +23,7 @@ from paxos.state_machine._types.descriptions import (
 type _Test = Callable[[Any, list[Any]], bool]
 
 _MAX_WHOLE_FLOAT: Final = 1 << 53
+_PLAIN_FORMS: Final = frozenset({"nil", "bool", "int", "float", "str", "bytes"})
 _WITHOUT_OFFSET: Final = frozenset({None, UTC})
 _zone_of: Final = attrgetter("tzinfo")
 _values_of: Final = methodcaller("values")
@@ -40,8 +40,8 @@ class Screen:
     def __init__(self, root: Type, relevant: Container[Type]) -> None:
         self._root = root
         self._relevant = relevant
+        self._columns = {each: self._columns_of(each) for each in root.composites}
         self._tests: dict[type, _Test] = {
-            AnyType: lambda *_: True,
             ScalarType: _are_scalars,
             ChoiceType: _are_choices,
             CollectionType: self._are_collections,
@@ -50,6 +50,11 @@ class Screen:
             CompositeType: self._are_composites,
             UnionType: self._are_members,
         }
+
+    def _columns_of(self, declared: CompositeType) -> list[tuple[Callable[[Any], Any], Type]]:
+        getter: Any = itemgetter if declared.cls is dict else attrgetter
+        fields = [field for field in declared.fields if field.type in self._relevant]
+        return [(getter(field.declared.name), field.type) for field in fields]
 
     def passes(self, value: object) -> bool:
         """Whether msgspec alone stores these parts of a value as they are. It must be finite."""
@@ -86,16 +91,19 @@ class Screen:
         is_dict = declared.cls is dict
         if is_dict and set(map(len, values)) != {len(declared.fields)}:
             return False
-        getter: Any = itemgetter if is_dict else attrgetter
-        for field in declared.fields:
-            if not self._all_pass(field.type, map(getter(field.declared.name), values)):
+        for getter, part in self._columns[declared]:
+            is_plain = part.form in _PLAIN_FORMS or (isinstance(part, ChoiceType) and part.is_enum)
+            if is_plain and {part.cls}.issuperset(map(type, map(getter, values))):
+                continue  # this saves most of the calls
+            if not self._all_pass(part, map(getter, values)):
                 return False
         return True
 
     def _are_members(self, declared: UnionType, values: list[Any]) -> bool:
         classes = set(map(type, values))
         for cls in classes:
-            member = next((member for member in declared.members if member.cls is cls), None)
+            members = (it for it in declared.members if it.cls is cls or it.cls is object)
+            member = next(members, None)
             own = values if len(classes) == 1 else (it for it in values if type(it) is cls)
             if member is None or not self._all_pass(member, own):
                 return False

@@ -10,7 +10,7 @@ from dataclasses import fields, is_dataclass
 from functools import lru_cache
 from itertools import batched, chain, compress, repeat
 from math import inf
-from operator import is_, methodcaller
+from operator import is_
 from typing import Any, Final
 
 from msgspec import Struct
@@ -18,9 +18,9 @@ from msgspec import Struct
 from paxos.state_machine._types.builtin_types import FROZEN_DICT
 from paxos.state_machine._types.contents import SCALARS
 
-_DICTS: Final = frozenset[type]({Counter, OrderedDict, defaultdict, dict, FROZEN_DICT})
+_DICTS: Final = frozenset[type]({Counter, OrderedDict, defaultdict, dict})
 
-CONTAINERS: Final = _DICTS | frozenset[type]({deque, frozenset, list, set, tuple})
+CONTAINERS: Final = _DICTS | frozenset[type]({deque, FROZEN_DICT, frozenset, list, set, tuple})
 
 _SIZED: Final = CONTAINERS | frozenset[type]({bytearray, bytes, str})
 
@@ -33,7 +33,7 @@ _MAX_DEPTH: Final = 100
 _BATCH: Final = 4096
 """How many items of each level are listed at a time, so that the estimate needs little memory."""
 
-_values_of: Final[Callable[[Any], Iterable[Any]]] = methodcaller("values")
+_values_of: Final[Callable[[Any], Iterable[Any]]] = vars(dict)["values"]
 
 
 def is_far_larger(value: object, limit: int) -> bool:
@@ -53,7 +53,10 @@ def _room_after(batch: tuple[Any, ...], room: float, depth: int) -> float:
     parts: list[Iterable[Any]] = [*compress(batch, map(CONTAINERS.__contains__, kinds))]
     if not _DICTS.isdisjoint(kinds):
         parts += map(_values_of, compress(batch, map(_DICTS.__contains__, kinds)))
-    for kind in filter(_fields_of, set(kinds)):
+    distinct = set(kinds)
+    if FROZEN_DICT in distinct:
+        parts += [each.values() for each in batch if type(each) is FROZEN_DICT]
+    for kind in filter(_fields_of, distinct):
         records = list(compress(batch, map(is_, kinds, repeat(kind))))
         room -= len(records)
         parts += [map(getattr, records, repeat(it), repeat(None)) for it in _fields_of(kind)]

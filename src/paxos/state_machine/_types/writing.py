@@ -30,6 +30,9 @@ type Encode = Callable[[Any], bytes]
 
 _SEQUENCES: Final = (list, tuple, deque)
 _MINUTE: Final = timedelta(minutes=1)
+_TIMESTAMP: Final = 0xFF
+"""The type of this MessagePack extension. One byte is found faster than several."""
+
 _TIMESTAMP_STARTS: Final = (b"\xd6\xff", b"\xd7\xff", b"\xc7\x0c\xff")
 
 
@@ -47,8 +50,9 @@ def keeping_offsets(declared: Type, quick: Encode, careful: Encode) -> Encode:
 
     def encode(value: Any) -> bytes:
         data = quick(value)
-        has_timestamp = b"\xff" in data and any(map(data.__contains__, _TIMESTAMP_STARTS))
-        return careful(value) if has_timestamp and not screen.passes(value) else data
+        if _TIMESTAMP not in data or not any(map(data.__contains__, _TIMESTAMP_STARTS)):
+            return data
+        return data if screen.passes(value) else careful(value)
 
     return encode
 
