@@ -245,7 +245,7 @@ class Outbox[T](_Handle):
             )
         codec = cast("Codec[T]", self._codec)
         try:
-            return codec.dump(codec.copy(job))
+            return codec.checked(job)
         except INVALID as error:
             raise MisuseError(f"{self._name} cannot hold {shown(job)}: {error}") from error
 

@@ -17,9 +17,9 @@ from paxos.codec._decoders import msgpack_decoder, type_info
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
 from paxos.state_machine._classic.shapes import (
+    ClassicShape,
     CollectionShape,
     RecordShape,
-    Shape,
     TupleShape,
     UnionShape,
 )
@@ -48,7 +48,7 @@ _FITS: Final[Mapping[type, Callable[[Any], bool]]] = {
 _encode = msgspec.msgpack.Encoder().encode
 
 
-def attribute_shape(cls: type, name: str, annotation: Any) -> Shape:
+def attribute_shape(cls: type, name: str, annotation: Any) -> ClassicShape:
     """Raises `MisuseError` for a type that cannot be in a snapshot, or without an initial value."""
     where = f"{cls.__qualname__}.{name}"
     check_classic_type(annotation, where, strict=False)
@@ -56,10 +56,10 @@ def attribute_shape(cls: type, name: str, annotation: Any) -> Shape:
     return _shape(name, annotation, since=since_in(annotation), first=first)
 
 
-def _shape(name: str, annotation: Any, **common: Any) -> Shape:
-    """Build the `Shape` for a type annotation in the state.
+def _shape(name: str, annotation: Any, **common: Any) -> ClassicShape:
+    """Build the `ClassicShape` for a type annotation in the state.
 
-    `common` collects the constructor arguments that all subclasses of `Shape` have.
+    `common` collects the constructor arguments that all subclasses of `ClassicShape` have.
     """
     plain = plain_type(annotation)
     info = type_info(plain)
@@ -74,15 +74,15 @@ def _shape(name: str, annotation: Any, **common: Any) -> Shape:
         return _collection_shape(collection_kind, annotation, info, common)
     common["codec"] = VersionedCodec(without_since(annotation))
     if not holds(info, _can_change):  # immutable throughout, so there is nothing to track
-        return Shape(**common)
+        return ClassicShape(**common)
     if _is_opaque(info):  # mutable in ways that cannot be tracked, like a bytearray
-        return Shape(is_opaque=True, **common)
+        return ClassicShape(is_opaque=True, **common)
     if is_union:
-        shapes: dict[type, Shape] = {}
+        shapes: dict[type, ClassicShape] = {}
         for member in members:
             if member is not UnsetType:
                 shapes[_class_of(member)] = _shape(name, member)
-        fallback = Shape(**common)  # for a value whose class is not a key of `shapes`
+        fallback = ClassicShape(**common)  # for a value whose class is not a key of `shapes`
         return UnionShape(members=shapes, other=fallback, **common)
     if origin_of(plain) is tuple:
         return _tuple_shape(get_args(plain), common)
@@ -90,7 +90,7 @@ def _shape(name: str, annotation: Any, **common: Any) -> Shape:
 
 
 def _fast_check(annotation: Any, members: list[Any]) -> Callable[[Any], bool] | None:
-    """Return the value of `Shape.fits` for a type and its union members."""
+    """Return the value of `ClassicShape.fits` for a type and its union members."""
     if UnsetType in members:
         return partial(is_, UNSET)
     if isinstance(annotation, type):
@@ -100,7 +100,7 @@ def _fast_check(annotation: Any, members: list[Any]) -> Callable[[Any], bool] | 
 
 def _collection_shape(
     kind: type, annotation: Any, info: inspect.Type, common: dict[str, Any]
-) -> Shape:
+) -> ClassicShape:
     children = list(children_of(info))
     value_shape = None
     if any(holds(child, _can_change) for child in children):
@@ -115,7 +115,7 @@ def _collection_shape(
     )
 
 
-def _tuple_shape(item_types: tuple[Any, ...], common: dict[str, Any]) -> Shape:
+def _tuple_shape(item_types: tuple[Any, ...], common: dict[str, Any]) -> ClassicShape:
     name = common["name"]
     if Ellipsis in item_types:
         return TupleShape(make=tuple, items=repeat(_shape(name, item_types[0])), **common)
@@ -123,18 +123,18 @@ def _tuple_shape(item_types: tuple[Any, ...], common: dict[str, Any]) -> Shape:
     return TupleShape(make=tuple, items=items, **common)
 
 
-def _record_shape(record: Any, info: Any, common: dict[str, Any]) -> Shape:
+def _record_shape(record: Any, info: Any, common: dict[str, Any]) -> ClassicShape:
     """Build the shape of a struct, dataclass, attrs class or named tuple.
 
     `record` is the class, `info` is msgspec's description of it, and `common` has the constructor
-    arguments that all subclasses of `Shape` have.
+    arguments that all subclasses of `ClassicShape` have.
     """
     is_struct = isinstance(info, inspect.StructType)
     if is_struct:
         types = {field.name: field.type for field in fields_of(record)}
     else:
         types = get_type_hints(record, include_extras=True)
-    fields: dict[str, Shape] = {}
+    fields: dict[str, ClassicShape] = {}
     for field in info.fields:
         annotation = types[field.name]
         fields[field.name] = _shape(

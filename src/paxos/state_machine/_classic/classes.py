@@ -7,7 +7,7 @@ from typing import Any
 from paxos.errors import MisuseError
 from paxos.state_machine._classic.attributes import attribute_shape
 from paxos.state_machine._classic.operations import Operations
-from paxos.state_machine._classic.shapes import Shape
+from paxos.state_machine._classic.shapes import ClassicShape
 from paxos.state_machine._declarations.effects import effect_attributes
 from paxos.state_machine._declarations.methods import methods_of
 from paxos.state_machine._types.schemas import classic_codec
@@ -19,8 +19,8 @@ class ClassicClass:
 
     commands: Operations
     queries: Operations
-    attributes: Mapping[str, Shape] = field(default_factory=dict[str, Shape])
-    jobs: Mapping[str, Shape] = field(default_factory=dict[str, Shape])
+    attributes: Mapping[str, ClassicShape] = field(default_factory=dict[str, ClassicShape])
+    jobs: Mapping[str, ClassicShape] = field(default_factory=dict[str, ClassicShape])
     """The shape of the jobs of each outbox."""
 
     refusal: str = ""
@@ -59,10 +59,10 @@ def inspect_as_classic(cls: Any, annotations: Mapping[str, Any]) -> ClassicClass
     )
 
 
-def _job_shapes(cls: type) -> dict[str, Shape]:
-    shapes: dict[str, Shape] = {}
+def _job_shapes(cls: type) -> dict[str, ClassicShape]:
+    shapes: dict[str, ClassicShape] = {}
     for outbox in effect_attributes(cls):
         if outbox.jobs is not None:
             codec = classic_codec(outbox.jobs.annotation, f"{cls.__qualname__}.{outbox.name}")
-            shapes[outbox.name] = Shape(name=outbox.name, codec=codec)
+            shapes[outbox.name] = ClassicShape(name=outbox.name, codec=codec)
     return shapes

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from paxos.state_machine._classic.comparing import encoding_of
-from paxos.state_machine._classic.shapes import RecordShape, Shape
+from paxos.state_machine._classic.shapes import ClassicShape, RecordShape
 from paxos.state_machine._classic.undo import MISSING, Changes, Journal, State
 
 
@@ -21,7 +21,7 @@ def watch_inactive_parts(changes: Changes, state: State) -> None:
 class InactiveParts:
     """The parts of one machine's state that its active version lacks."""
 
-    def __init__(self, attributes: Mapping[str, Shape], state: State) -> None:
+    def __init__(self, attributes: Mapping[str, ClassicShape], state: State) -> None:
         version = state["active_version"]
         inactive = [shape for shape in attributes.values() if shape.since > version]
         # `__init__` may have replaced the value that the class gives to an attribute.

@@ -18,7 +18,7 @@ from paxos.state_machine._classic.chunking import encode_lazily
 from paxos.state_machine._classic.classes import ClassicClass, classic_of
 from paxos.state_machine._classic.inactive import watch_inactive_parts
 from paxos.state_machine._classic.joining import Strings, hold_parts, join_parts
-from paxos.state_machine._classic.shapes import Shape
+from paxos.state_machine._classic.shapes import ClassicShape
 from paxos.state_machine._classic.undo import changes_of
 from paxos.state_machine._declarations.positions import by_position
 from paxos.state_machine._types.versions import loses
@@ -94,7 +94,7 @@ class ClassicBacking:
                     f"{shape.name} has fields that this code does not know: {_ADVICE}"
                 )
 
-    def _parts(self, chunks: Iterable[bytes]) -> Iterator[tuple[Shape, list[bytes]]]:
+    def _parts(self, chunks: Iterable[bytes]) -> Iterator[tuple[ClassicShape, list[bytes]]]:
         """Yield the shape and the encoded parts of each attribute.
 
         Unknown attributes are skipped if they are empty, and raise `MisuseError` otherwise.

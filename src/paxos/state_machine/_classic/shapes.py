@@ -36,7 +36,7 @@ _NESTED_DICT: Final[type[NestedDict[Any, Any]]] = NestedDict
 _NESTED_LIST: Final[type[NestedList[Any]]] = NestedList
 
 
-class Shape(Struct, frozen=True, kw_only=True):
+class ClassicShape(Struct, frozen=True, kw_only=True):
     """The type of an attribute, a field or an item. This base class treats it as one value."""
 
     name: str
@@ -60,7 +60,7 @@ class Shape(Struct, frozen=True, kw_only=True):
     @property
     def is_mutable(self) -> bool:
         """Whether any part of a value of this shape is mutable."""
-        return self.is_opaque or type(self) is not Shape
+        return self.is_opaque or type(self) is not ClassicShape
 
     @property
     def is_read_with_parent(self) -> bool:
@@ -77,7 +77,7 @@ class Shape(Struct, frozen=True, kw_only=True):
         """The first bytes of each encoded part: an array with the name and a value."""
         return b"\x92" + encode(self.name)
 
-    def of(self, value: object) -> Shape:
+    def of(self, value: object) -> ClassicShape:
         """Return the shape of this particular value."""
         return self
 
@@ -127,15 +127,15 @@ class Shape(Struct, frozen=True, kw_only=True):
         return value
 
 
-class UnionShape(Shape, frozen=True, kw_only=True):
+class UnionShape(ClassicShape, frozen=True, kw_only=True):
     """A union with mutable members."""
 
-    members: Mapping[type, Shape]
+    members: Mapping[type, ClassicShape]
     """The mutable members, by class."""
 
-    other: Shape
+    other: ClassicShape
 
-    def of(self, value: object) -> Shape:
+    def of(self, value: object) -> ClassicShape:
         kind: type = type(value)
         if isinstance(value, dict):
             kind = dict
@@ -153,11 +153,11 @@ class UnionShape(Shape, frozen=True, kw_only=True):
         return self.of(value).copy(value, view)
 
 
-class TupleShape(Shape, frozen=True, kw_only=True):
+class TupleShape(ClassicShape, frozen=True, kw_only=True):
     """A tuple or named tuple with mutable items."""
 
     make: Callable[[Iterable[Any]], Any]
-    items: Iterable[Shape]
+    items: Iterable[ClassicShape]
 
     def hold(self, value: Any, journal: Journal) -> Any:
         pairs = zip(value, self.items, strict=False)
@@ -174,12 +174,12 @@ class TupleShape(Shape, frozen=True, kw_only=True):
         return self.make(shape.copy(item, view) for item, shape in pairs)
 
 
-class CollectionShape(Shape, frozen=True, kw_only=True):
+class CollectionShape(ClassicShape, frozen=True, kw_only=True):
     """A dict or list. Its codec ignores the limits on its length, because parts are short."""
 
     is_dict: bool
 
-    inside: Shape | None
+    inside: ClassicShape | None
     """The shape of the collection's values, if they are mutable."""
 
     lengths: tuple[int, float] | None
@@ -280,15 +280,15 @@ class CollectionShape(Shape, frozen=True, kw_only=True):
         return self.build(*self.contents(value, view), view)
 
 
-class RecordShape(Shape, frozen=True, kw_only=True):
+class RecordShape(ClassicShape, frozen=True, kw_only=True):
     """A struct or dataclass that is mutable, or has mutable fields. Its class is never modified."""
 
-    fields: Mapping[str, Shape]
+    fields: Mapping[str, ClassicShape]
 
-    mutable: Mapping[str, Shape]
+    mutable: Mapping[str, ClassicShape]
     """The fields whose values can change in place."""
 
-    tracked: Mapping[str, Shape]
+    tracked: Mapping[str, ClassicShape]
     """The mutable fields that undo must visit. Dicts and lists of plain values track themselves."""
 
     post_init: Callable[[Any], object] | None

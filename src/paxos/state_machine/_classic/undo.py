@@ -28,7 +28,7 @@ from paxos.state_machine._types.versions import NEWEST
 if TYPE_CHECKING:
     from paxos.state_machine._classic.containers import StateDict
     from paxos.state_machine._classic.heaps import HeapGuard
-    from paxos.state_machine._classic.shapes import RecordShape, Shape, View
+    from paxos.state_machine._classic.shapes import ClassicShape, RecordShape, View
     from paxos.state_machine._types.versions import VersionedCodec
 
 
@@ -250,11 +250,11 @@ class Changes(Bookkeeping):
         self.others = frozenset[str]()
         """The attributes that are not state, and that no command may assign."""
 
-        self._shapes: Mapping[str, Shape] = {}
+        self._shapes: Mapping[str, ClassicShape] = {}
         self._names = {*attributes, "active_version", self.KEY}
         """The only keys that `state` may have."""
 
-        self._unlogged_attributes: list[Shape] = []
+        self._unlogged_attributes: list[ClassicShape] = []
         """The attributes to save before each command, because their changes are not logged."""
 
         self._settled: State = {}
@@ -267,7 +267,7 @@ class Changes(Bookkeeping):
         """The records that the last command accessed, if it failed. Its generators may still run.
         """
 
-    def track(self, attributes: Mapping[str, Shape]) -> None:
+    def track(self, attributes: Mapping[str, ClassicShape]) -> None:
         """Track the changes of these attributes, whose values must come from their shapes."""
         self.is_tracking = True
         self._shapes = attributes
@@ -283,7 +283,7 @@ class Changes(Bookkeeping):
                 self._settled[name] = state[name]
 
     @property
-    def attributes(self) -> Mapping[str, Shape]:
+    def attributes(self) -> Mapping[str, ClassicShape]:
         """The shape of each attribute."""
         return self._shapes
 

@@ -27,7 +27,7 @@ class Attribute:
     def checked_copy(self, value: Any) -> Any:
         """Return a value as it would be decoded. Raises `MisuseError` if it does not fit."""
         try:
-            decoded = self.codec.copy(value)
+            decoded = self.codec.read(self.codec.checked(value))
         except INVALID as error:
             raise MisuseError(f"{self.name} cannot hold {shown(value)}: {error}") from error
         has_options = any(each.cls in (deque, defaultdict) for each in self.codec.type.reachable)
@@ -60,7 +60,7 @@ def attribute_of(cls: type, name: str, annotation: Any) -> Attribute:
     if isinstance(value, dataclasses.Field):
         raise MisuseError(f"{where}: write the value itself, not `field`. It is copied")
     try:
-        codec.copy(value)
+        codec.checked(value)
     except INVALID as error:
         raise MisuseError(f"{where}: its initial value does not fit its type: {error}") from error
     own_copy = Attribute(name, codec, value).first()  # the class attribute may change later

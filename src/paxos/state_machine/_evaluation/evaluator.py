@@ -32,7 +32,7 @@ from paxos.state_machine._evaluation.refusals import remove_views, suspects
 from paxos.state_machine._evaluation.schema import SCHEMA, SchemaError
 from paxos.state_machine._evaluation.shapes import Seen, encode
 from paxos.state_machine._evaluation.tasks import Function, Invocation, Task
-from paxos.state_machine._evaluation.writing import Changes
+from paxos.state_machine._evaluation.writing import TreeChanges
 from paxos.state_machine._tree.changes import SET
 from paxos.state_machine._tree.nodes import LEAF_BYTES, NIL, Path, Root
 
@@ -315,7 +315,7 @@ class Evaluator:
             check_unknown_fields(origins, seen)
         if before:
             check_unchanged(before, seen)
-        changes = Changes(self._leaf_bytes)
+        changes = TreeChanges(self._leaf_bytes)
         if additions:
             changes.found += [(SET, (key,), node) for key, node in additions.items()]
         for (shape, path), value in touched:

@@ -24,7 +24,7 @@ from paxos.state_machine._evaluation.limits import (
 )
 from paxos.state_machine._evaluation.list_views import LIST_VIEWS
 from paxos.state_machine._evaluation.map_views import MAP_VIEWS
-from paxos.state_machine._evaluation.records import RecordShape
+from paxos.state_machine._evaluation.records import CompositeShape
 from paxos.state_machine._evaluation.shapes import Shape
 from paxos.state_machine._evaluation.undo import Undo
 from paxos.state_machine._evaluation.views import BaseView
@@ -175,7 +175,7 @@ class Execution:
                     LISTENER.start()
             return view
         if (
-            isinstance(member, RecordShape)
+            isinstance(member, CompositeShape)
             and member.may_be(node)
             and not _stays_whole(member, node)
         ):
@@ -192,7 +192,7 @@ class Execution:
         except INVALID as error:
             raise self.layout.failed_read(shape, error) from error
 
-    def _open_record(self, shape: RecordShape, node: Node, path: Path) -> Any:
+    def _open_record(self, shape: CompositeShape, node: Node, path: Path) -> Any:
         if self.reads is not None:  # also the fields that are absent
             self.reads.update((*path, field.step, None) for field in shape.fields)
             if shape.description.is_positional:
@@ -309,5 +309,5 @@ def refuse_effect(effect: Effect) -> None:
     raise MisuseError(f"only a command that was sent to the cluster can change {effect.attribute}")
 
 
-def _stays_whole(shape: RecordShape, node: Node) -> bool:
+def _stays_whole(shape: CompositeShape, node: Node) -> bool:
     return shape.has_extras or (shape.is_model and is_smaller(node, WHOLE_MODEL_BYTES))

@@ -6,7 +6,7 @@ from typing import NamedTuple
 from msgspec import NODEFAULT
 
 from paxos.state_machine._evaluation.layout import Layout
-from paxos.state_machine._evaluation.records import RecordShape
+from paxos.state_machine._evaluation.records import CompositeShape
 from paxos.state_machine._evaluation.schema import (
     Stored,
     StoredField,
@@ -33,7 +33,7 @@ def release_schema(own: Layout) -> Stored:
     names = {handle.attribute: handle.stored_name for handle in own.handles}
     stored = decode_schema(own.schema_with_handles(names))
     shapes = [part for shape, _ in own.attributes.values() for part in shape.reachable()]
-    for record in [shape for shape in shapes if isinstance(shape, RecordShape)]:
+    for record in [shape for shape in shapes if isinstance(shape, CompositeShape)]:
         for field, entry in zip(record.fields, stored.records[record.place].values(), strict=False):
             if entry.default is None and field.declared.default is not NODEFAULT:
                 entry.default = NIL

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from paxos.errors import MisuseError
 from paxos.state_machine._declarations.effects import effect_attributes
 from paxos.state_machine._evaluation.builder import Builder
-from paxos.state_machine._evaluation.records import RecordShape
+from paxos.state_machine._evaluation.records import CompositeShape
 from paxos.state_machine._evaluation.schema import SCHEMA, Handle, Schema, StoredHandle
 from paxos.state_machine._evaluation.shapes import Shape, encode
 from paxos.state_machine._evaluation.writing import encoded
@@ -55,7 +55,7 @@ class Layout:
         self.failed_reads = 0
         self.renames = builder.has_renames
         shapes = [part for shape, _ in self.attributes.values() for part in shape.reachable()]
-        records = [shape for shape in shapes if isinstance(shape, RecordShape)]
+        records = [shape for shape in shapes if isinstance(shape, CompositeShape)]
         self.record_classes = [record.description.cls for record in records]
         self.needs_origins = any(record.keeps_origin for record in records)
         self.has_ordered_dicts = any(shape.kind is OrderedDict for shape in shapes)

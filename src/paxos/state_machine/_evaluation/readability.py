@@ -9,7 +9,7 @@ from msgspec import NODEFAULT, msgpack
 
 from paxos.state_machine._evaluation.containers import Keyed, ListShape
 from paxos.state_machine._evaluation.layout import Layout
-from paxos.state_machine._evaluation.records import RecordShape, entries_in
+from paxos.state_machine._evaluation.records import CompositeShape, entries_in
 from paxos.state_machine._evaluation.schema import StoredPlace, can_read, source_of
 from paxos.state_machine._evaluation.shapes import Shape
 from paxos.state_machine._tree.nodes import NIL, Node, Root, are_leaves, join, split
@@ -94,12 +94,12 @@ class _Search:
         elif isinstance(shape, ListShape) and shape.may_be(node):
             start, _ = shape.bound_of(node)
             yield from self.values(shape.item, node[start:] if start else node, line)
-        elif isinstance(shape, RecordShape) and shape.may_be(node):
+        elif isinstance(shape, CompositeShape) and shape.may_be(node):
             yield from self._fields(shape, node)
         elif not _can_decode(declared, [join(node)]):
             raise _UnreadableError(declared, _GO_BACK)
 
-    def _fields(self, record: RecordShape, node: Node) -> Iterator[None]:
+    def _fields(self, record: CompositeShape, node: Node) -> Iterator[None]:
         entries = entries_in(node)
         for field in record.fields:
             declared = field.declared
@@ -156,7 +156,7 @@ def _widen(line: _Declaration, old: str, new: str) -> str:
     return f"write `{line.name}: {widened}` in {line.owner}"
 
 
-def _give_default(line: _Declaration, record: RecordShape) -> str:
+def _give_default(line: _Declaration, record: CompositeShape) -> str:
     annotation = source_of(line.annotation)
     if record.description.is_dict:
         return f"write `{line.name}: NotRequired[{annotation}]` in {line.owner}"

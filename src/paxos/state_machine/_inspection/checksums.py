@@ -24,7 +24,7 @@ from paxos.state_machine._classes.application import (
     name_of,
 )
 from paxos.state_machine._classic.classes import classic_of
-from paxos.state_machine._classic.shapes import Shape
+from paxos.state_machine._classic.shapes import ClassicShape
 from paxos.state_machine._database.storage import LOCAL_HEAD
 from paxos.state_machine._declarations.backing import BACKING, HEAD
 from paxos.state_machine._disk.machine import DiskStateMachine
@@ -218,7 +218,7 @@ def part_names(machine: StateMachine) -> list[str]:
     return [name for name in names if name not in inactive]
 
 
-def attributes_in(machine: StateMachine) -> Mapping[str, Shape]:
+def attributes_in(machine: StateMachine) -> Mapping[str, ClassicShape]:
     """Return the attributes of the user's class. Only a class that can be classic has any."""
     own = own_machine(machine)
     if _has_tree(own):

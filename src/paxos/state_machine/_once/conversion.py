@@ -11,7 +11,7 @@ from paxos.state_machine._classes.application import TypedStateMachine
 from paxos.state_machine._declarations.attributes import state_hints
 from paxos.state_machine._evaluation.containers import DictShape, ListShape
 from paxos.state_machine._evaluation.layout import Layout
-from paxos.state_machine._evaluation.records import RecordShape, entries_in
+from paxos.state_machine._evaluation.records import CompositeShape, entries_in
 from paxos.state_machine._evaluation.schema import SCHEMA
 from paxos.state_machine._evaluation.shapes import Shape, encode
 from paxos.state_machine._tree.nodes import Node, entries_of, is_map, items_of, split
@@ -62,13 +62,13 @@ class _Cutter:
         elif isinstance(shape, DictShape):
             for key, item in children.items():
                 node[key] = self.joined(shape.item, node.get(key), item, depth + 1)
-        elif isinstance(shape, RecordShape):
+        elif isinstance(shape, CompositeShape):
             self._join_fields(shape, node, children, depth + 1)
         else:
             raise TypeError(f"{declared.place} cannot have several parts")
         return node  # type: ignore[no-any-return]  # it is a branch
 
-    def _join_fields(self, shape: RecordShape, node: Any, fields: Any, depth: int) -> None:
+    def _join_fields(self, shape: CompositeShape, node: Any, fields: Any, depth: int) -> None:
         """Each part has a piece of one dict or list, and repeats the other fields."""
         shapes = {field.step: field.shape for field in shape.fields}
         for step, data in fields.items():

@@ -17,7 +17,7 @@ from paxos.codec._decision import UNREADABLE
 from paxos.state_machine._declarations.running import RUNNING
 from paxos.state_machine._errors import CommandError, words
 from paxos.state_machine._evaluation.containers import DictShape, ListShape, SetShape
-from paxos.state_machine._evaluation.records import RecordShape
+from paxos.state_machine._evaluation.records import CompositeShape
 from paxos.state_machine._evaluation.shapes import Shape, View
 from paxos.state_machine._operator import scalars
 from paxos.state_machine._operator.calls import HAS_DATABASE, Edit, Edited
@@ -223,7 +223,7 @@ def _attribute_slot(machine: Any, found: Found, link: Link) -> _Slot:
 def _part_slot(outer: _Slot, found: Found, link: Link) -> _Slot | None:
     """Return a place in a large value, or None if that can only be replaced whole."""
     shape = outer.shape.of_node(link.parts)
-    if isinstance(shape, RecordShape):
+    if isinstance(shape, CompositeShape):
         is_checked_whole = has_validators(shape.kind) and not isinstance(found.node, dict | list)
         return None if is_checked_whole else _field_slot(outer, shape, link)
     if not shape.has_view or not isinstance(view := outer.get(), View):
@@ -250,7 +250,7 @@ def _item_slot(shape: Shape, container: Any, key: object) -> _Slot:
     )
 
 
-def _field_slot(outer: _Slot, shape: RecordShape, link: Link) -> _Slot | None:
+def _field_slot(outer: _Slot, shape: CompositeShape, link: Link) -> _Slot | None:
     field = next((field for field in shape.fields if field.step == link.step), None)
     if field is None or shape.description.is_frozen or not shape.has_only_fields:
         return None

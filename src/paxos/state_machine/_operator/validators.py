@@ -3,7 +3,7 @@
 from collections.abc import Collection, Mapping
 from typing import Any
 
-from paxos.state_machine._evaluation.records import RecordShape
+from paxos.state_machine._evaluation.records import CompositeShape
 from paxos.state_machine._evaluation.shapes import Shape
 from paxos.state_machine._tree.nodes import Node, join
 
@@ -24,7 +24,7 @@ def run_validators(shape: Shape, data: bytes, old: Node | None) -> None:
 
 
 def _first_error(shape: Shape, data: bytes) -> Exception | None:
-    records = {each.kind: each for each in shape.reachable() if isinstance(each, RecordShape)}
+    records = {each.kind: each for each in shape.reachable() if isinstance(each, CompositeShape)}
     try:
         values: list[Any] = [shape.decode(data)]  # a copy, which validators may change
         for value in values:  # grows during the loop
