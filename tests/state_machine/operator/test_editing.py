@@ -114,6 +114,10 @@ class Everything(TypedStateMachine):
     top: Folder = Folder({}, [])
     options: Options = {"color": "red"}  # noqa: RUF012 - an initial value
     size: Size = Size.SMALL
+    choice: Seat | Line | None = None
+    due: datetime | None = None
+    fixed: frozendict[str, int] = frozendict()
+    free: dict[str, pydantic.JsonValue]
 
     @command
     def fill(self) -> None:
@@ -132,6 +136,8 @@ class Everything(TypedStateMachine):
         self.packed = [Packed(5)]
         self.lines = [Line(2)]
         self.tanks = [Tank(50)]
+        self.choice = Line(1)
+        self.free = {"a": {"b": [1, None]}}
         self.top = Folder({"a": 1}, [Folder({}, [Folder({"deep": 2}, [])])])
 
 
@@ -159,6 +165,8 @@ SHOWN = {
     "packed": [{"$tag": "Packed", "size": 5}],
     "top folders 0 folders 0 files deep": 2,
     "size": 1,
+    "choice": {"Line": {"price": 1, "double": 2}},
+    "free a b": [1, None],
 }
 
 
@@ -230,6 +238,11 @@ CORRECTIONS = [
     ("top folders 0 files new", "3", "top.folders[0].files['new'] = 3"),
     ("options depth", "2", "options['depth'] = 2"),
     ("size", "2", "size = Size.LARGE"),
+    ("choice Line price", "3", "choice = Line(3)"),
+    ("choice", '{"Seat": {"row": 1, "letter": "a"}}', "choice = Seat(1, 'a')"),
+    ("due", "2030-03-01T00:30:00+01:00", "due = datetime.fromisoformat('2030-03-01T00:30+01')"),
+    ("fixed a", "1", "fixed = frozendict(a=1)"),
+    ("free a 1", '{"c": 1.5}', "free['a']['1'] = {'c': 1.5}"),
 ]
 
 
