@@ -68,6 +68,7 @@ DIRECT_STEPS = {
 CONNECTION_STEPS = DIRECT_STEPS | {
     "insert many": lambda user, n: user.executemany(INSERT.format(n="?"), [[n], [-n]]),
     "insert twice": lambda user, n: user.executemany(INSERT.format(n="?"), [[n], [n]]),
+    "insert with WITH": statement(f"with unused as (select 1) {INSERT}"),
     "script": lambda user, n: user.executescript(INSERT.format(n=n)),
     "read": statement(SELECT),
     "BEGIN": statement("begin"),

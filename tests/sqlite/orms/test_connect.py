@@ -198,11 +198,10 @@ def contents(connection):
 
 
 @pytest.mark.parametrize("sql", WRITES)
-@pytest.mark.parametrize("options", [{}, {"autocommit": False}])
-def test_each_kind_of_write_begins_a_transaction_that_a_rollback_undoes(machine, sql, options):
+def test_without_autocommit_a_rollback_undoes_each_kind_of_write(machine, sql):
     def write():
         add(machine.db, 1)
-        connection = connect(**options)
+        connection = connect(autocommit=False)
         before = contents(connection)
         connection.execute(sql)
         assert contents(connection) != before
@@ -210,6 +209,41 @@ def test_each_kind_of_write_begins_a_transaction_that_a_rollback_undoes(machine,
         assert contents(connection) == before
 
     machine.write(write)
+
+
+@pytest.mark.parametrize("sql", WRITES)
+def test_a_write_begins_a_transaction_only_where_sqlite3_does(machine, sql):
+    def begins(connection):
+        connection.execute(sql).fetchall()
+        return connection.in_transaction
+
+    with closing(sqlite3.connect(":memory:")) as plain:
+        plain.executescript(TABLES)
+        assert machine.write(lambda: begins(connect())) == begins(plain)
+
+
+def end_after(sql, method):
+    connection = connect()
+    connection.execute(sql)
+    getattr(connection, method)()
+
+
+def test_closing_keeps_a_write_that_has_begun_no_transaction(machine):
+    machine.write(lambda: end_after("with n as (select 2) insert into t select * from n", "close"))
+    assert values_in(machine) == [2]
+
+
+@pytest.mark.parametrize("sql", [";delete from t", "drop table t"])
+def test_a_rollback_of_a_write_that_has_begun_no_transaction_fails_the_command(machine, sql):
+    machine.write(lambda: add(machine.db, 1))
+    with pytest.raises(MisuseError, match="too late"):
+        machine.write(lambda: end_after(sql, "rollback"))
+    assert values_in(machine) == [1]
+
+
+def test_a_rollback_leaves_a_new_table_as_in_a_file(machine):
+    machine.write(lambda: end_after("create table u(x)", "rollback"))
+    assert "u" in dict(machine.read(lambda: contents(connect()))[0])
 
 
 class Raw(Tables):
@@ -270,6 +304,16 @@ def test_turning_foreign_keys_off_fails_the_command(machine, name, value):
     def write():
         with suppress(MisuseError):
             connect().execute(f"pragma {name} {value}")
+
+    with pytest.raises(MisuseError, match="@migration"):
+        machine.write(write)
+
+
+def test_turning_foreign_keys_off_is_refused_after_ddl_where_a_file_obeys_it(machine):
+    def write():
+        connection = connect()
+        connection.execute("create table u(x)")
+        connection.execute("pragma foreign_keys = off")
 
     with pytest.raises(MisuseError, match="@migration"):
         machine.write(write)

@@ -242,3 +242,16 @@ def test_after_commit_of_peewee_is_refused():
     with pytest.raises(MisuseError, match="Outbox"):
         scripted(on_peewee.Shop).write(lambda: on_peewee.orm.after_commit(lambda: fired.append(1)))
     assert fired == []
+
+
+def test_the_engine_that_a_late_rollback_recommends_undoes_a_first_savepoint(shop):
+    def write(**options):
+        with Session(create_engine("sqlite+paxos://", **options)) as session:
+            with session.begin_nested():
+                session.add(order_of("cup"))
+            session.rollback()
+
+    with pytest.raises(MisuseError, match=r"too late.*connect_args"):
+        shop.write(write)
+    shop.write(lambda: write(connect_args={"autocommit": False}))
+    assert not shop.serials()

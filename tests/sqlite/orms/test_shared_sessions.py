@@ -137,6 +137,14 @@ def test_a_command_fails_if_another_call_discards_its_changes(shop, session, dis
     assert set(shop.serials()) == {"mug", "pot"}
 
 
+def test_a_command_fails_if_a_thread_outside_of_any_call_discards_its_changes(shop, engine):
+    session = Session(engine)
+    with command_between_add_and_commit(shop, session) as placed:
+        session.close()
+    with pytest.raises(MisuseError, match="same SQLAlchemy session"):
+        placed.result()
+
+
 def test_a_command_may_share_its_session_with_a_plain_instance_that_it_calls(shop, session):
     def write():
         session.scalars(select(Line)).all()

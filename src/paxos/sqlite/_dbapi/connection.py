@@ -19,12 +19,13 @@ from paxos.sqlite._dbapi.scope import Scope
 from paxos.sqlite._dbapi.statements import (
     LIST_DATABASES,
     SETTINGS,
+    begins_transaction,
     in_place_of_setting,
     why_refuse_setting,
     without_own_tables,
 )
 from paxos.sqlite._language.actions import Action, Verb, action_of
-from paxos.sqlite._language.sql import folded, routines_in, statements_in
+from paxos.sqlite._language.sql import folded, routines_in, special_verb, statements_in
 
 
 def connect(*_: object, **options: Any) -> Connection:
@@ -95,7 +96,7 @@ class ScopedConnection:
 
     @property
     def isolation_level(self) -> str | None:
-        """Unless this is `None`, or `autocommit` is set, a write begins a transaction."""
+        """Unless this is `None`, or `autocommit` is set, DML begins a transaction."""
         return self._isolation_level
 
     @isolation_level.setter
@@ -123,7 +124,7 @@ class ScopedConnection:
 
     @property
     def begins_implicitly(self) -> bool:
-        """Whether a write begins a transaction."""
+        """Whether a transaction begins without `BEGIN`."""
         if isinstance(self._autocommit, bool):
             return not self._autocommit
         return self._isolation_level is not None
@@ -254,9 +255,19 @@ class ScopedCursor(sqlite3.Cursor):
     ) -> None:
         transactions = self._scope.transactions
         connection = self._connection
-        if may_begin and connection.begins_implicitly and not transactions.is_open(connection):
+        journal = self._scope.journal
+        is_first = may_begin and connection.begins_implicitly
+        is_first = is_first and not transactions.is_open(connection)
+        begins = is_first and (connection.autocommit is False or begins_transaction(sql))
+        if begins:
             transactions.begin(connection)
-        self._scope.journal.run_as(transactions.prepare_write(connection), execute, sql, values)
+        moment = journal.now
+        try:
+            journal.run_as(transactions.prepare_write(connection), execute, sql, values)
+        finally:
+            # Nothing is lost if a rollback leaves what a CREATE has made.
+            if is_first and not begins and journal.now > moment and special_verb(sql) != "create":
+                transactions.note_early_commit(connection)
 
     def _in_place_of(self, sql: str, action: Action) -> str:
         """Do the connection's part of a statement that does not write. Return the SQL to run."""

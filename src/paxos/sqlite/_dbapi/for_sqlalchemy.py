@@ -24,7 +24,7 @@ from paxos.sqlite._dbapi.scope import Scope
 from paxos.sqlite._dbapi.transactions import Start
 
 _SHARED: Final = (
-    "another command or query is using the same SQLAlchemy session, so either could save or "
+    "another call or thread is using the same SQLAlchemy session, so either could save or "
     "discard the changes of the other. Give each call its own: `with Session(engine) as session:`"
 )
 
@@ -129,7 +129,7 @@ def _warn_owner(session: Session) -> None:
     """Fail the command that has a session, if something else has just changed that."""
     use = _uses.get(session)
     scope = running_scope()
-    if use is None or scope is None or use.scope is scope.outermost:
+    if use is None or (scope is not None and use.scope is scope.outermost):
         return
     if _is_ours(session):
         use.scope.fail_later(_SHARED)

@@ -1,5 +1,6 @@
-"""The statements for which a connection runs others: its settings, and the list of its tables."""
+"""The statements that concern a connection: its settings, its catalog, and its first write."""
 
+import re
 from functools import lru_cache
 from typing import Final
 
@@ -36,6 +37,16 @@ LIST_DATABASES: Final = "select 0 as seq, 'main' as name, '' as file"
 _CATALOGS: Final = frozenset({"sqlite_master", "sqlite_schema"})
 
 _USERS_PART: Final = f"(select * from main.sqlite_master where tbl_name not in {OWN_TABLES})"  # noqa: S608 - a constant
+
+_DML: Final = re.compile(
+    r"(?: [ \t\n\f\r] | --[^\n]* | /\*.*?\*/ )*+ (?: delete | insert | replace | update )",
+    re.VERBOSE | re.DOTALL | re.IGNORECASE,
+)
+
+
+def begins_transaction(sql: str) -> bool:
+    """Whether `sqlite3` by default begins a transaction for a write. It looks only at the text."""
+    return _DML.match(sql) is not None
 
 
 def in_place_of_setting(sql: str, action: Action, *, is_migration: bool) -> str:

@@ -17,9 +17,11 @@ _OVERLAP: Final = (
     "block or an inner command, so it cannot end by itself. Commit it or roll it back before those"
 )
 
-_RELEASED: Final = (
-    "this rollback is too late: SQLite has committed at the end of a savepoint, because no "
-    "transaction had begun before it. Begin one first, as `connect(autocommit=False)` does"
+_TOO_LATE: Final = (
+    "this rollback is too late: as with a file, a savepoint or a statement such as ALTER or WITH "
+    "has committed, because it began no transaction. Closing a session rolls back too. Call "
+    "commit() first, or use `connect(autocommit=False)`, which for SQLAlchemy is "
+    '`create_engine("sqlite+paxos://", connect_args={"autocommit": False})`'
 )
 
 
@@ -85,8 +87,8 @@ class Transactions:
         self._starts: dict[Client, Start] = {}
         """Of the transactions that an ORM has begun, and its connection has not."""
 
-        self._released = set[Client]()
-        """Those that a `RELEASE` has committed, although their users may expect a transaction."""
+        self._committed_early = set[Client]()
+        """Those with writes that are committed, although their users may expect a transaction."""
 
     def is_open(self, client: Client) -> bool:
         """Whether a connection has begun a transaction, and not ended it."""
@@ -119,10 +121,14 @@ class Transactions:
                 level.savepoint = self._new_savepoint(transaction)
         return transaction
 
+    def note_early_commit(self, client: Client) -> None:
+        """Fail a rollback of this connection, until it commits or closes."""
+        self._committed_early.add(client)
+
     def commit(self, client: Client) -> None:
         """End the transaction, if there is one, and keep its writes."""
         self._starts.pop(client, None)
-        self._released.discard(client)
+        self._committed_early.discard(client)
         transaction = self._open.pop(client, None)
         if transaction is None:
             return
@@ -133,14 +139,14 @@ class Transactions:
 
     def rollback(self, client: Client) -> None:
         """End the transaction, if there is one, and undo its writes."""
-        if client in self._released:
-            self.refusal = _RELEASED
+        if client in self._committed_early:
+            self.refusal = _TOO_LATE
         self.close(client)
 
     def close(self, client: Client) -> None:
         """Like `rollback`, for a user who does not expect it to undo anything in particular."""
         self._starts.pop(client, None)
-        self._released.discard(client)
+        self._committed_early.discard(client)
         transaction = self._open.pop(client, None)
         if transaction is not None:
             self._undo(transaction, transaction.levels[0])
@@ -161,11 +167,11 @@ class Transactions:
         if position > 1 or not transaction.ends_with_savepoint:
             self._release_unused()
             return
-        was_released = client in self._released
+        was_early = client in self._committed_early
         has_written = self._has_written(transaction, transaction.levels[0].moment)
         self.commit(client)
-        if was_released or (has_written and client.begins_implicitly):
-            self._released.add(client)
+        if was_early or (has_written and client.begins_implicitly):
+            self._committed_early.add(client)
 
     def rollback_to(self, client: Client, name: str) -> None:
         """Undo the writes since a savepoint, which stays open."""
