@@ -93,9 +93,9 @@ THRESHOLDS = {
         "state_machine._replica.snapshots.MAX_COMPARED": 2,
     },
     "small_commits": {
-        "state_machine._disk.receipts.COMMIT_BYTES": 2000,
-        "sqlite._writer.COMMIT_BYTES": 2000,
-        "sqlite._writer.COMMIT_MARKS": 3,
+        "_history.call_receipts.COMMIT_BYTES": 2000,
+        "sqlite._writing.writer.COMMIT_BYTES": 2000,
+        "sqlite._writing.writer.COMMIT_MARKS": 3,
     },
     "short_queue": {"_engine.once.rows_upkeep.MAX_QUEUED_BYTES": 1000},
     "frequent_samples": {
@@ -110,7 +110,7 @@ THRESHOLDS = {
     "small_chunks": {
         "state_machine._replica.snapshots.CHUNK_BYTES": 700,
         "state_machine._classic.chunking.ITEMS_PER_PART": 4,
-        "sqlite._rows.ROWS_BYTES": 100,
+        "sqlite._disk.rows.ROWS_BYTES": 100,
         "store._archive.PAGE_BYTES": 2000,
     },
     "small_leaves": {
@@ -119,7 +119,6 @@ THRESHOLDS = {
     },
     "small_steps": {
         "state_machine._inspection.checksums.STEP_BYTES": 50,
-        "sqlite._classic_guard.BRIEF_STEPS": 50,
     },
     "small_headroom": {
         "_engine.capacity.headroom.SMALL_STATE": 10,

@@ -26,6 +26,7 @@ OLD_PATHS = {
     "_engine.divergence.sampler": "engine._divergence.sampler",
     "_engine.divergence.scanner": "engine._divergence.scanner",
     "runtime._recovery.recover": "runtime._data_dir.recover",
+    "sqlite._disk.rows": "sqlite._rows",
     "state_machine._classic.chunking": "state_machine._typed.chunking",
     "state_machine._replica.executor": "state_machine.executor",
     "state_machine._replica.snapshots": "state_machine.snapshots",
