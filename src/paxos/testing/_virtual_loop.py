@@ -8,7 +8,7 @@ import asyncio
 import enum
 import selectors
 import time
-from asyncio import SelectorEventLoop
+from asyncio import Handle, SelectorEventLoop
 from collections import deque
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Executor
@@ -83,7 +83,7 @@ class _NumberedTask[T](asyncio.Task[T]):
 class _DeferredCall(NamedTuple):
     """A callback from another thread, which waits until the loop is idle."""
 
-    handle: asyncio.Handle
+    handle: Handle
     schedule: Callable[[], object]
 
 
@@ -133,7 +133,7 @@ class VirtualLoop(SelectorEventLoop):
         callback: Callable[[*Ts], object],
         *args: *Ts,
         context: Context | None = None,
-    ) -> asyncio.Handle:
+    ) -> Handle:
         """Schedule a callback. One from another thread is deferred until the loop is idle.
 
         This makes the order of events independent of that thread's speed.
@@ -142,7 +142,7 @@ class VirtualLoop(SelectorEventLoop):
             return super().call_soon_threadsafe(callback, *args, context=context)
         if context is None:
             context = copy_context()
-        handle = asyncio.Handle(callback, args, self, context)
+        handle = Handle(callback, args, self, context)
         schedule = partial(self.call_soon, callback, *args, context=context)
         self._deferred_calls.append(_DeferredCall(handle, schedule))
         super().call_soon_threadsafe(lambda: None)  # to wake the loop
