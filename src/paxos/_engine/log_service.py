@@ -311,7 +311,7 @@ class LogService[M: StateMachine]:
         self._leader_transfer = LeaderTransfer(machine, self._connected)
         self._schedule = self._new_schedule(is_aligned=aligned_snapshots)
         self._host = HostHealth(machine, self._leader_transfer, self._out)
-        self._fitness = Fitness(replica, self._leader_transfer, self._out)
+        self._fitness = Fitness(replica, self._leader_transfer, self._out, clock)
         self._election_timeout = timing.window
         self.stats = Stats(self._election_timeout)
         self._candidacy = Candidacy(machine, self.stats.reports)

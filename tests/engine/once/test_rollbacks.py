@@ -1,14 +1,17 @@
 """After a rollback, code that cannot read the state leaves the leadership to code that can."""
 
 import asyncio
+import sys
 
 import pytest
 
 from engine.once.deploy_kit import nodes_in, release
+from paxos._engine.events import Outputs
 from paxos._engine.leadership import fitness
 from paxos.cli._status.replies import details_of, statuses_of
 from paxos.cli._status.user_class import class_findings
 from paxos.errors import MisuseError
+from paxos.heartbeat import NEVER
 from paxos.runtime import LogClient, RefusedError
 from paxos.testing import LocalCluster
 from runtime.event_loop import in_event_loop, until
@@ -99,6 +102,35 @@ def test_code_that_fits_its_schema_searches_nothing(monkeypatch):
         searched.clear()
         restart(cluster, "ABC", release(FLOAT))
     assert searched == []
+
+
+@in_event_loop
+async def test_a_search_with_a_slow_validator_leaves_time_for_heartbeats(tmp_path):
+    validator = 'note: str = ""\n    def __post_init__(self):\n        runs.append(1)'
+    edits = FILL, ('note: str = ""', validator), ("class Status", "runs = []\nclass Status")
+    old = release(*edits)
+    new = release(*edits, ("item: str", "item: str | None"))
+    runs = sys.modules[old.__module__].runs
+
+    def clock():
+        return 0.002 * len(runs)
+
+    async with nodes_in(tmp_path) as nodes:
+        for machine in old, new:
+            await nodes.start("A", machine)
+            await nodes.call(machine.fill.call(150))
+            await nodes.stop("A")
+        await nodes.start("A", old)
+        await nodes.call(old.pay.call())
+        runs.clear()
+        searcher = fitness.Fitness(nodes.servers["A"].replica, None, Outputs(), clock)
+        searcher.review(clock())
+        spent = clock()
+        searcher.review(spent)  # it pauses, however often it is asked
+        assert 0 < clock() == spent < 0.05
+        while searcher.due < NEVER:
+            searcher.advance(searcher.due, leads=False)
+        assert (len(runs), searcher.problem) == (300, "")
 
 
 @in_event_loop

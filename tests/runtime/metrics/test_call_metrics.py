@@ -6,9 +6,12 @@ from contextlib import suppress
 from prometheus_client.parser import text_string_to_metric_families
 
 from boundary.kit import Nodes
-from paxos.errors import PaxosError
+from paxos._engine.pacing.budget import stopped_clock
+from paxos._engine.reports.calls import OTHER, CallStats
+from paxos.errors import MisuseError, PaxosError
 from paxos.runtime._metrics.prometheus import Metrics
 from paxos.state_machine import CommandError, TypedStateMachine, command, query
+from paxos.state_machine._operator.calls import SELECT, Statement, encode_call
 from runtime.event_loop import in_real_time, with_threads
 from runtime.loopback import free_addresses
 
@@ -83,6 +86,15 @@ async def test_a_caller_adds_no_label(tmp_path):
     assert "steal" not in str(samples)
     assert samples["paxos_call_failures_total", "command", "(other)", "error"] == 1
     assert samples["paxos_call_failures_total", "command", "pay", "error"] == 1
+
+
+def test_a_mistake_of_the_operator_is_no_failure_of_the_class():
+    stats = CallStats([OTHER], stopped_clock)
+    call = encode_call(SELECT, Statement("selcet 1"))
+    stats.add_runs([call], [0.0, 0.0])
+    stats.of(call).add_error(MisuseError())
+    other = stats.by_name[OTHER]
+    assert (other.durations.count, other.errors) == (0, 0)
 
 
 @in_real_time

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from paxos._engine.events import Note, Outputs
 from paxos._engine.leadership.leader_transfer import LeaderTransfer
+from paxos._engine.pacing.budget import SLICE, Clock
 from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
 from paxos.state_machine._evaluation.gaps import doubtful_attributes
@@ -21,9 +22,9 @@ from paxos.state_machine._evaluation.readability import search
 from paxos.state_machine._once.recorded import Recorded, recorded_of
 from paxos.state_machine._replica.replica import Replica
 
-STEPS: Final = 16
+STEPS: Final = 64
 PAUSE: Final = 0.002
-"""A search takes this many steps at once, and then pauses for these seconds."""
+"""A search takes up to this many steps, and then pauses for as long plus these seconds."""
 
 REST: Final = 4
 """A search is not repeated until this multiple of its duration has passed."""
@@ -35,7 +36,9 @@ CONFLICT_REST: Final = 5.0
 class Fitness:
     """Knows whether this node's code can read the state."""
 
-    def __init__(self, replica: Replica[Any], transfer: LeaderTransfer, out: Outputs) -> None:
+    def __init__(
+        self, replica: Replica[Any], transfer: LeaderTransfer, out: Outputs, clock: Clock
+    ) -> None:
         self.problem = ""
         """What it cannot read, and the remedy, as of the latest search."""
 
@@ -45,8 +48,10 @@ class Fitness:
         self._replica = replica
         self._transfer = transfer
         self._out = out
+        self._clock = clock
         self._search: Generator[None, None, str] | None = None
         self._began_at = 0.0
+        self._resumes_at = -NEVER
         self._rests_until = -NEVER
         self._occasion: object = None
         self._version: object = None
@@ -83,12 +88,12 @@ class Fitness:
             self._occasion = None
 
     def _step(self, now: float, *, must_be_current: bool) -> None:
-        self.due = NEVER
         recorded = recorded_of(self._replica.machine)
         if self._search is None and recorded is not None and now >= self._rests_until:
             self._begin(recorded, now, must_be_current=must_be_current)
-        if self._search is not None:
+        if self._search is not None and now >= self._resumes_at:
             self._continue(self._search, now)
+        self.due = NEVER if self._search is None else self._resumes_at
 
     def _begin(self, recorded: Recorded, now: float, *, must_be_current: bool) -> None:
         try:
@@ -108,15 +113,18 @@ class Fitness:
         self._search = _search_in(recorded, layout)
 
     def _continue(self, steps: Generator[None, None, str], now: float) -> None:
+        start = self._clock()
         try:
             for _ in range(STEPS):
                 next(steps)
+                if self._clock() >= start + SLICE:  # decoding runs the user's validators
+                    break
         except StopIteration as end:
             self._search = None
-            self._rests_until = now + REST * (now - self._began_at)
+            self._rests_until = now + REST * (now - self._began_at + self._clock() - start)
             self._report(end.value)
         else:
-            self.due = now + PAUSE
+            self._resumes_at = now + PAUSE + 2 * (self._clock() - start)
 
     def _report(self, problem: str) -> None:
         if problem and problem != self.problem:

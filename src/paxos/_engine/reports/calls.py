@@ -13,10 +13,14 @@ from paxos.state_machine._declarations.parameters import NAMED
 from paxos.state_machine._errors import CommandError, MalformedCommandError, UnknownCommandError
 from paxos.state_machine._evaluation.blueprint import Blueprint
 from paxos.state_machine._inspection.logged_calls import typed_name_of
+from paxos.state_machine._operator.calls import COMMAND_HEADS, QUERY_HEADS
 from paxos.state_machine._types.models import encode_any
 
 OTHER: Final = "(other)"
 """Stands for all names that the class lacks, so that no caller can add a series."""
+
+_OPERATOR_HEADS: Final = *QUERY_HEADS, *COMMAND_HEADS
+"""These are not counted, so that a typo in `paxos sql` raises no alert."""
 
 _first: Final = itemgetter(0)
 _second: Final = itemgetter(1)
@@ -60,7 +64,7 @@ class CallStats:
 
     def of(self, call: bytes) -> MethodStats:
         """Return the counters for a call."""
-        if not call:
+        if not call or call.startswith(_OPERATOR_HEADS):
             return MethodStats()
         return self.by_name.get(typed_name_of(call)) or self.by_name[OTHER]
 

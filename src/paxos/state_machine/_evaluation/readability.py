@@ -14,7 +14,7 @@ from paxos.state_machine._evaluation.schema import StoredPlace, can_read, source
 from paxos.state_machine._evaluation.shapes import Shape
 from paxos.state_machine._tree.nodes import NIL, Node, Root, are_leaves, join, split
 
-BATCH: Final = 64
+BATCH: Final = 16
 """How many values one step decodes."""
 
 _NAMED_KINDS: Final = frozenset(
