@@ -68,4 +68,5 @@ def stand_in(error: BaseException, depth: int = 0) -> BaseException:
     cause = error.__cause__ or (None if error.__suppress_context__ else error.__context__)
     if cause is not None and may_descend:
         copy.__cause__ = stand_in(cause, depth + 1)
-    return copy.with_traceback(error.__traceback__)
+    copy.__traceback__ = error.__traceback__
+    return copy

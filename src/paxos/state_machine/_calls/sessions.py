@@ -577,7 +577,7 @@ class Sessions:
 
         self.unix_time = 0
         self.callers: dict[SessionID | None, CallerName] = {}
-        """What the labels have said. A caller is kept for a while after its session has ended."""
+        """What the labels have said about the time, and about the open sessions."""
 
         self._result_limits = limits
         self._share: float = inf
@@ -626,8 +626,6 @@ class Sessions:
         if isinstance(label, Stamp):
             self.unix_time = label.unix_time
         elif label.session in self._sessions:
-            if len(self.callers) > 2 * len(self._sessions) + SESSIONS_PER_PART:
-                self.callers = dict(self._callers_of(self._sessions))
             self.callers[label.session] = label.caller
 
     def _callers_of(self, ids: Iterable[SessionID]) -> list[tuple[SessionID, CallerName]]:
@@ -855,6 +853,7 @@ class Sessions:
         session = self._sessions.pop(id)
         del self._opened_by[session.number]
         self._detailed.pop(id, None)
+        self.callers.pop(id, None)
         self._may_have_large.discard(id)
         self._kept -= session.kept
 

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from msgspec import Struct, msgpack
 
 from paxos.codec._decoders import msgpack_decoder
-from paxos.state_machine._calls.sessions import CallerName, Outcome, Sessions, Verdict
+from paxos.state_machine._calls.sessions import CallerName, Outcome, SessionID, Sessions, Verdict
 
 BLOCK_ENTRIES: Final = 32
 """How many entries are encoded together. Until then, they stay in memory."""
@@ -147,6 +147,7 @@ class Trail:
         self._entries: list[tuple[Sequence[bytes], list[Outcome], list[Any], int]] = []
         self._steps: dict[int, list[AppliedStep]] = {}
         self._timers: dict[int, FiredTimer] = {}
+        self._closed: dict[SessionID | None, CallerName] = {}
         self._source: ChangeSource = NoObjects()
         self._trimmed: list[Any] = []
         self._last_change = 0
@@ -176,6 +177,10 @@ class Trail:
         self._timers[len(self.marks)] = timer
         self.marks.append(self._source.last)
 
+    def add_closed(self, session: SessionID, caller: CallerName) -> None:
+        """Remember the caller of a session that ends in this entry, for its calls before that."""
+        self._closed[session] = caller
+
     def add_entry(
         self, commands: Sequence[bytes], outcomes: list[Outcome], sessions: Sessions
     ) -> None:
@@ -195,12 +200,15 @@ class Trail:
         self._last_change = self._source.last
         for collected in self._entries, self.marks, self._steps, self._timers, self._trimmed:
             collected.clear()
+        self._closed.clear()
 
     def _block(self) -> Block:
         commands, outcomes, callers, unix_times = zip(*self._entries, strict=True)
         calls = [*chain.from_iterable(commands)]
         for index, timer in self._timers.items():
             calls.insert(index, timer.call)
+        each_outcome = [*chain.from_iterable(outcomes)]
+        sessions = map(_session_of, each_outcome)
         changes = self._new_changes()
         ends = [*map(bisect_right, repeat([*map(_number_of, changes)]), self.marks)]
         change_counts = [*map(sub, ends, [0, *ends])]
@@ -208,8 +216,8 @@ class Trail:
         return Block(
             call_counts=tuple(map(len, outcomes)),
             unix_times=unix_times,
-            statuses=[*map(_status_of, chain.from_iterable(outcomes))],
-            callers=[*chain.from_iterable(callers)],
+            statuses=[*map(_status_of, each_outcome)],
+            callers=[*map(self._closed.get, sessions, chain.from_iterable(callers))],
             change_counts=change_counts,
             steps=self._steps,
             timers=self._timers,

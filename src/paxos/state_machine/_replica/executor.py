@@ -419,7 +419,7 @@ class Executor[M: StateMachine]:
             case OpenSession(number):
                 return self.sessions.open(self._position, number)
             case CloseSession(session):
-                return self.sessions.close(session)
+                return self._close(session)
             case ActivateVersion(version, number) if version >= BOOTSTRAP:
                 # This is not a real version: it encodes the origin. Only the first one counts.
                 objects_version, position = divmod(version - BOOTSTRAP, MAX_POSITION)
@@ -430,6 +430,11 @@ class Executor[M: StateMachine]:
             case _:
                 _, level = split_level(request.version)
                 return self._activate(request) if level == LEVEL_1 else self._raise_level(level)
+
+    def _close(self, session: SessionID) -> Outcome:
+        if self.trail is not None and session in self.sessions.callers:
+            self.trail.add_closed(session, self.sessions.callers[session])
+        return self.sessions.close(session)
 
     def _raise_level(self, level: int) -> Outcome:
         if level > self.supported_level:
