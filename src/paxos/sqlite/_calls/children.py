@@ -176,8 +176,13 @@ def _keys_below(table: str, keys: list[_Key]) -> list[_Key]:
     return [key for key in keys if key.parent in parents]
 
 
-def check_parents(connection: sqlite3.Connection, changed: set[str] | None = None) -> None:
-    """Raise `MisuseError` if a row has no parent. Read only what these tables can affect."""
+def check_parents(
+    connection: sqlite3.Connection, changed: set[str] | None = None, *, is_strict: bool = False
+) -> None:
+    """Raise `MisuseError` if a row has no parent. Read only what these tables can affect.
+
+    With `is_strict`, also raise it for a key that cannot be checked.
+    """
     keys = _keys_in(connection)
     if changed is not None:
         keys = [key for key in keys if key.child in changed or key.parent in changed]
@@ -189,6 +194,10 @@ def check_parents(connection: sqlite3.Connection, changed: set[str] | None = Non
         except sqlite3.OperationalError as error:
             if error.sqlite_errorcode != sqlite3.SQLITE_ERROR:
                 raise
+            if is_strict:
+                raise MisuseError(
+                    f"{error}: give the parent a primary key or a unique index on those columns"
+                ) from error
             continue  # the parent lacks its unique index, which SQLite reports at the next write
         for _, _, parent, _ in orphans:
             raise MisuseError(

@@ -67,7 +67,7 @@ class MigrationRecording(Recording):
             return MisuseError(_UNCOMMITTED)
         try:
             guard.inspect(partial(check_search_settings, schema=guard.schema))
-            guard.inspect(check_parents)
+            guard.inspect(partial(check_parents, is_strict=True))
         except MisuseError as error:
             return error
         return None
@@ -83,6 +83,8 @@ class MigrationRecording(Recording):
 def _is_skipped(sql: str) -> bool:
     """Whether a statement controls what the migration has settled, or only tunes the database."""
     match names_in(sql):
+        case ["vacuum", *rest] if "into" in rest:  # its caller expects a file
+            return False
         case ["analyze" | "begin" | "commit" | "end" | "vacuum", *_]:
             return True
         case ["pragma", "foreign_keys" | "defer_foreign_keys", _, *_] | ["pragma", "optimize", *_]:
