@@ -59,12 +59,13 @@ def stand_in(error: BaseException, depth: int = 0) -> BaseException:
     cls = type(error)
     names = {"__module__": cls.__module__, "__qualname__": cls.__qualname__}
     may_descend = depth < _MAX_DEPTH
-    copy: BaseException
+    base: type[BaseException] = BaseException
+    arguments: tuple[object, ...] = (_detail_of(error),)
     if isinstance(error, BaseExceptionGroup) and may_descend:
         members = [stand_in(member, depth + 1) for member in error.exceptions[:_MAX_MEMBERS]]
-        copy = type(cls.__name__, (BaseExceptionGroup,), names)("", members)
-    else:
-        copy = type(cls.__name__, (BaseException,), names)(_detail_of(error))
+        base = BaseExceptionGroup
+        arguments = ("", members)
+    copy: BaseException = type(cls.__name__, (base,), names)(*arguments)
     cause = error.__cause__ or (None if error.__suppress_context__ else error.__context__)
     if cause is not None and may_descend:
         copy.__cause__ = stand_in(cause, depth + 1)

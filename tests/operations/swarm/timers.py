@@ -133,7 +133,7 @@ async def fail_timer(operator):
     numbers = [next(clients.numbers) for _ in range(5)]
     retried, discarded, canceled, replaced, last = numbers
     # Each later replay of these timers reports them again.
-    operator.site.expected_errors += [rf"failed timer.*\b{number}\b" for number in numbers]
+    operator.site.expected_errors.append(r"failed timers?, audit in slot")
     operator.site.expected_errors.append("has more failed timers")
     for number in numbers:
         await clients.call(clients.shop.audit_soon.call(number))
