@@ -17,15 +17,15 @@ from paxos._engine.divergence.findings import (
     Reading,
     Stage,
 )
-from paxos._engine.divergence.record import (
+from paxos._engine.divergence.first_run import (
     Code,
+    FirstRun,
+    FirstRunOwner,
     Header,
     Page,
-    RecordOwner,
-    RunRecord,
     Sample,
     compacted,
-    decode_record,
+    decode_first_run,
     encode_page,
     result_of,
 )
@@ -44,7 +44,7 @@ from paxos.state_machine._inspection.type_checksums import meanings_in
 FIXTURE = Path(__file__).parent / "fixtures" / "divergence-2.json"
 
 HEADER = Header(
-    RecordOwner("an incarnation", "Bank"),
+    FirstRunOwner("an incarnation", "Bank"),
     Code(signatures_of(Bank()), meanings_in("color", Enum("Color", "RED")), versions_of(Bank())),
 )
 DIFFERENCE = Difference(3, 4, in_results=True, commands=("put",), attributes=("cents",))
@@ -71,7 +71,7 @@ def test_the_encodings_and_checksums_match_the_fixture():
 
 def test_a_stored_record_ignores_what_only_earlier_releases_have_used():
     data = bytes.fromhex(FIXTURE.with_name("results-0.11.0.hex").read_text())
-    assert decode_record(data, HEADER.owner) == RunRecord(HEADER.code, PAGE)
+    assert decode_first_run(data, HEADER.owner) == FirstRun(HEADER.code, PAGE)
 
 
 def record_with_deploys():
@@ -79,20 +79,20 @@ def record_with_deploys():
     for effect in SetTimer("t", b"k", 5, b"call", None), CancelTimer("t", b"k"), PutJob("o", b"j"):
         checksum = checksum_of_effect(effect, checksum)
     code = replace(HEADER.code, effects=("t",))
-    return RunRecord(code, replace(PAGE, effects={4: checksum}, stop_state=PAGE.state))
+    return FirstRun(code, replace(PAGE, effects={4: checksum}, stop_state=PAGE.state))
 
 
 def test_a_stored_record_with_deploys_and_effects_keeps_its_meaning():
     data = bytes.fromhex(FIXTURE.with_name("results-with-deploys.hex").read_text())
-    assert decode_record(data, HEADER.owner) == record_with_deploys()
+    assert decode_first_run(data, HEADER.owner) == record_with_deploys()
 
 
 def test_a_record_reads_back():
-    assert decode_record(FILE, HEADER.owner) == RunRecord(HEADER.code, PAGE)
+    assert decode_first_run(FILE, HEADER.owner) == FirstRun(HEADER.code, PAGE)
 
 
 def test_the_record_of_another_node_is_ignored():
-    assert decode_record(FILE, RecordOwner("another", "Bank")) == RunRecord(None, Page())
+    assert decode_first_run(FILE, FirstRunOwner("another", "Bank")) == FirstRun(None, Page())
 
 
 def test_damage_at_any_byte_never_gives_a_wrong_result():
@@ -100,7 +100,7 @@ def test_damage_at_any_byte_never_gives_a_wrong_result():
         flipped = bytearray(FILE)
         flipped[offset] ^= 1
         for damaged in FILE[:offset], bytes(flipped):
-            assert decode_record(damaged, HEADER.owner).page in (Page(), PAGE)
+            assert decode_first_run(damaged, HEADER.owner).page in (Page(), PAGE)
 
 
 def test_a_truncated_report_is_malformed():

@@ -12,7 +12,7 @@ from paxos._engine.divergence.comparison import (
     DigestReport,
 )
 from paxos._engine.divergence.findings import MAX_LISTED, MAX_NAMES, Difference, Divergence, Span
-from paxos._engine.divergence.record import Sample
+from paxos._engine.divergence.first_run import Sample
 from paxos._engine.divergence.verdict import RESULTS, QuorumVerdict
 from paxos.state_machine._calls.composite import OBJECTS
 from paxos.state_machine._inspection.checksums import Key

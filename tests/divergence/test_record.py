@@ -7,17 +7,17 @@ import pytest
 
 from divergence.benches import OWNER
 from paxos._engine.divergence.findings import Difference
-from paxos._engine.divergence.record import (
+from paxos._engine.divergence.first_run import (
     Code,
+    FirstRun,
     Header,
     Page,
-    RunRecord,
     Sample,
     compacted,
-    decode_record,
+    decode_first_run,
     encode_page,
 )
-from paxos._engine.divergence.unsaved import UnsavedRecord
+from paxos._engine.divergence.unsaved import UnsavedResults
 from paxos.durable.disk import Directory
 from paxos.proof.sim.disk_state import crash_states
 from paxos.proof.sim.simulated_disk import FailingCall, SimulatedDisk
@@ -36,7 +36,7 @@ def file_with(*pages):
 
 
 def merged(*pages):
-    return decode_record(file_with(*pages), OWNER).page
+    return decode_first_run(file_with(*pages), OWNER).page
 
 
 def test_a_corrected_result_replaces_the_effects_of_its_slot():
@@ -63,22 +63,22 @@ def test_samples_last_until_they_are_replaced():
 @pytest.mark.parametrize(("snapshot_below", "is_kept"), [(5, True), (6, False)])
 def test_a_compaction_drops_only_pages_that_a_snapshot_covers(page, snapshot_below, is_kept):
     data = compacted(file_with(page), HEADER, snapshot_below)
-    assert decode_record(data, OWNER).page == (page if is_kept else Page())
+    assert decode_first_run(data, OWNER).page == (page if is_kept else Page())
 
 
 def test_a_compaction_does_not_adopt_the_pages_of_another_node():
     other = OWNER._replace(incarnation="another")
     data = compacted(file_with(Page({5: RESULT})), Header(other, CODE), snapshot_below=0)
-    assert decode_record(data, other).page == Page()
+    assert decode_first_run(data, other).page == Page()
 
 
 def test_a_record_of_a_later_format_is_ignored():
     data = compacted(b"", Header(OWNER, CODE, version=2), snapshot_below=0)
-    assert decode_record(data, OWNER).code is None
+    assert decode_first_run(data, OWNER).code is None
 
 
 def test_corrections_are_saved_once_and_only_after_they_are_accepted():
-    unsaved = UnsavedRecord()
+    unsaved = UnsavedResults()
     unsaved.hold_correction(3, RESULT, effects=9)
     unsaved.hold_correction(4, RESULT, effects=None)
     pages = []
@@ -89,7 +89,7 @@ def test_corrections_are_saved_once_and_only_after_they_are_accepted():
 
 
 def test_both_samples_are_forgotten():
-    unsaved = UnsavedRecord()
+    unsaved = UnsavedResults()
     unsaved.forget_samples(5)
     page = unsaved.take(CODE, None).page
     assert page.state == page.stop_state == Sample(5, {})
@@ -108,7 +108,7 @@ def disk():
 @pytest.fixture
 def file(disk):
     file = ResultsFile(disk, DATA_DIR, OWNER)
-    file.save(RunRecord(CODE, Page({0: RESULT})), snapshot_below=0)
+    file.save(FirstRun(CODE, Page({0: RESULT})), snapshot_below=0)
     return file
 
 
@@ -123,8 +123,8 @@ def after_crashes(moments, read):
 @pytest.mark.parametrize(
     "record",
     [
-        RunRecord(CODE, Page({1: RESULT}, difference=DIFFERENCE)),
-        RunRecord(None, Page({1: RESULT})),
+        FirstRun(CODE, Page({1: RESULT}, difference=DIFFERENCE)),
+        FirstRun(None, Page({1: RESULT})),
     ],
     ids=["difference", "other code"],
 )
@@ -136,15 +136,15 @@ def test_an_important_page_is_durable_and_never_costs_an_earlier_one(disk, file,
 
 
 def test_the_last_page_can_be_synced(disk, file):
-    file.save(RunRecord(CODE, Page({1: RESULT})), snapshot_below=0, sync=True)
+    file.save(FirstRun(CODE, Page({1: RESULT})), snapshot_below=0, sync=True)
     assert after_crashes([disk.state], saved_slots) == {(0, 1)}
 
 
 def test_ordinary_pages_are_appended_without_a_sync(disk, file):
-    file.save(RunRecord(CODE, Page(difference=DIFFERENCE)), snapshot_below=0)
+    file.save(FirstRun(CODE, Page(difference=DIFFERENCE)), snapshot_below=0)
     disk.fault = FailingCall(0, errno.EIO, ["sync"])
     for slot in 1, 2:
-        record = RunRecord(CODE, Page({slot: RESULT}, difference=DIFFERENCE))
+        record = FirstRun(CODE, Page({slot: RESULT}, difference=DIFFERENCE))
         assert file.is_quick(record, snapshot_below=1)
         file.save(record, snapshot_below=1)
     assert (saved_slots(disk), disk.fault.nth) == ((0, 1, 2), 0)
@@ -152,7 +152,7 @@ def test_ordinary_pages_are_appended_without_a_sync(disk, file):
 
 def test_a_large_file_is_compacted_once_for_each_snapshot(disk, file, monkeypatch):
     monkeypatch.setattr(results, "MIN_COMPACTED_BYTES", 0)
-    record = RunRecord(CODE, Page({1: RESULT}))
+    record = FirstRun(CODE, Page({1: RESULT}))
     file.save(record, snapshot_below=1)
     assert saved_slots(disk) == (1,)
     assert file.is_quick(record, snapshot_below=1)
@@ -161,12 +161,12 @@ def test_a_large_file_is_compacted_once_for_each_snapshot(disk, file, monkeypatc
 def test_a_deleted_file_is_written_again(disk, file):
     disk.remove_file(DATA_DIR / RESULTS_FILE)
     for slot in 1, 2:
-        file.save(RunRecord(CODE, Page({slot: RESULT})), snapshot_below=0)
+        file.save(FirstRun(CODE, Page({slot: RESULT})), snapshot_below=0)
     assert saved_slots(disk) == (2,)
 
 
 def test_each_series_of_failures_is_logged_once(disk, file, caplog):
     for error in errno.ENOSPC, errno.ENOSPC, None, errno.ENOSPC:
         disk.fault = lambda _, error=error: error
-        file.save(RunRecord(CODE, Page()), snapshot_below=0)
+        file.save(FirstRun(CODE, Page()), snapshot_below=0)
     assert len(caplog.records) == 2

@@ -23,7 +23,7 @@ from divergence.tills import (
     Till,
 )
 from paxos._engine.divergence.findings import Difference
-from paxos._engine.divergence.record import Page, RunRecord, Sample
+from paxos._engine.divergence.first_run import FirstRun, Page, Sample
 from paxos._engine.divergence.replay import ChangedReplayError, LostCommandError
 from paxos.objects import with_objects
 from paxos.state_machine import Outbox, command
@@ -159,7 +159,7 @@ def test_jobs_that_an_older_release_has_not_recorded_are_no_difference(bench):
     node = killed_after(bench, with_active_objects(MailingTill), PAY)
     record = node.record
     node.file = b""
-    node.save(RunRecord(replace(record.code, effects=None), Page(record.page.results)), list)
+    node.save(FirstRun(replace(record.code, effects=None), Page(record.page.results)), list)
     node.start(with_active_objects(MailingTill))
     assert node.replay.difference is None
 

@@ -7,7 +7,7 @@ import pytest
 from divergence.benches import entry_of
 from divergence.tills import PAY, Book, Till
 from paxos._engine.divergence import scanner as scanning
-from paxos._engine.divergence.record import Sample
+from paxos._engine.divergence.first_run import Sample
 from paxos._engine.divergence.sampler import MIN_STRIDE, SMALL_BYTES, Sampler
 from paxos._engine.divergence.scanner import FIRST_EXTRA_DELAY, Scanner
 from paxos._engine.pacing.budget import stopped_clock

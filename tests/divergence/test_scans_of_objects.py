@@ -6,7 +6,7 @@ import pytest
 
 from divergence.tills import Book
 from paxos._engine.divergence import scanner as scanning
-from paxos._engine.divergence.record import Sample
+from paxos._engine.divergence.first_run import Sample
 from paxos.log.entries import Commands
 from paxos.objects import with_objects
 from paxos.state_machine import (

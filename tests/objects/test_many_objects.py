@@ -14,7 +14,7 @@ from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import ObjectState
 from paxos.objects._node import combined
 from paxos.state_machine import Replica
-from paxos.state_machine._classes.application import changes_of
+from paxos.state_machine._classes.application import tracker_of
 from paxos.state_machine._classic import chunking
 from support.scale import newest
 
@@ -50,8 +50,8 @@ def test_a_state_is_freed_although_an_undo_has_left_a_cycle():
     objects = with_objects(600)
     with suppress(ValueError):
         objects.transact({}, [Objects.delete.call("hits/1", "counter").payload, b"invalid"])
-    assert changes_of(objects).journal.disordered
-    journal = weakref.ref(changes_of(objects).journal)
+    assert tracker_of(objects).journal.disordered
+    journal = weakref.ref(tracker_of(objects).journal)
     del objects
     gc.collect()
     assert journal() is None

@@ -54,12 +54,12 @@ from paxos.proof.rules.rule import Rule
 from paxos.proof.rules.table import RULES, rule_of
 from paxos.proof.sim.log.key_value import KeyValueMachine
 from paxos.quorum import Quorums
-from paxos.state_machine._classic.undo import Changes
+from paxos.state_machine._classic.undo import Tracker
 from paxos.state_machine._replica.replica import Replica
 
 REAL: tuple[type[Any], ...] = (
     Acceptor, Proposer, Learner, Node, HeartbeatNode, Heartbeats, Timing, Machine, Quorums,
-    Log, LogProposer, LogNode, LogMachine, ReadLeases, Replica, KeyValueMachine, Changes,
+    Log, LogProposer, LogNode, LogMachine, ReadLeases, Replica, KeyValueMachine, Tracker,
     PeerDisks, Caller, LeaseClient, Ticker, Objects, Bootstrapper, Thrifty, LogService,
     AccessPolicy, Authenticator, ClientGate, ClusterPin, ConnectionLimit, PeerGate, EffectHost,
     MajorityClock, Memory, Fencing,

@@ -11,7 +11,7 @@ from typing import Final
 from paxos._history.rules import objects_version_of
 from paxos.state_machine._calls.sessions import Origin
 from paxos.state_machine._classes.application import StateMachine
-from paxos.state_machine._classic.undo import Changes, Journal
+from paxos.state_machine._classic.undo import Journal, Tracker
 from paxos.state_machine._errors import MachineError
 
 CHECKS_HEAPS: Final = 5
@@ -50,7 +50,7 @@ def without_heap_checks[M: StateMachine](make: Callable[[], M]) -> M:
 def _heap_journal_of(machine: StateMachine) -> Journal | None:
     """Return a typed machine's journal, even through a user's wrapper that forwards attributes."""
     for candidate in (machine, getattr(machine, "own", None)):
-        changes = getattr(candidate, Changes.KEY, None)
-        if isinstance(changes, Changes):
+        changes = getattr(candidate, Tracker.KEY, None)
+        if isinstance(changes, Tracker):
             return changes.journal
     return None

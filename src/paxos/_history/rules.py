@@ -15,7 +15,7 @@ from typing import Final
 
 from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._calls.sessions import Origin
-from paxos.state_machine._classes.application import StateMachine, TypedStateMachine, changes_of
+from paxos.state_machine._classes.application import StateMachine, TypedStateMachine, tracker_of
 from paxos.state_machine._classic.undo import Journal
 from paxos.state_machine._types.versions import parts_of
 
@@ -44,7 +44,7 @@ def select_rules(journal: Journal, machine: StateMachine, origin: Origin | None)
 def has_revised_rules(machine: StateMachine) -> bool:
     """Whether the rules apply to what this typed machine runs now."""
     own = own_machine(machine)
-    return isinstance(own, TypedStateMachine) and changes_of(own).journal.has_revised_rules
+    return isinstance(own, TypedStateMachine) and tracker_of(own).journal.has_revised_rules
 
 
 def caches_large_results(machine: StateMachine) -> bool:

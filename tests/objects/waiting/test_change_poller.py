@@ -9,7 +9,7 @@ import pytest
 from paxos.objects import MisuseError, UnreachableError
 from paxos.objects._machine.records import RawChange, Watched
 from paxos.objects._waiting import watch
-from paxos.objects._waiting.watch import MAX_POLLS, OVERHEAD_BYTES, ChangePoller, Changes
+from paxos.objects._waiting.watch import MAX_POLLS, OVERHEAD_BYTES, ChangePoller, WatchedChanges
 from runtime.event_loop import in_event_loop, turns
 
 CHANGES = [RawChange(1, "a", b"key", b"1")]
@@ -20,10 +20,10 @@ class Polls:
 
     def __init__(self) -> None:
         self.poller = ChangePoller(self._fetch)
-        self.in_flight: dict[str, asyncio.Future[dict[int, Changes]]] = {}
+        self.in_flight: dict[str, asyncio.Future[dict[int, WatchedChanges]]] = {}
         """The result of each poll, by the names of its objects."""
 
-    async def _fetch(self, watched: list[Watched]) -> dict[int, Changes]:
+    async def _fetch(self, watched: list[Watched]) -> dict[int, WatchedChanges]:
         names = "".join(each.name for each in watched)
         self.in_flight[names] = asyncio.get_running_loop().create_future()
         try:
@@ -31,14 +31,14 @@ class Polls:
         finally:
             del self.in_flight[names]
 
-    async def watch(self, names: str) -> list[asyncio.Task[Changes]]:
+    async def watch(self, names: str) -> list[asyncio.Task[WatchedChanges]]:
         """Start a watcher for each letter, all at once."""
         watched = [Watched(name, "dict", 0, b"prefix") for name in names]
         watchers = [asyncio.create_task(self.poller.after(each)) for each in watched]
         await turns(5)
         return watchers
 
-    async def close(self, watchers: list[asyncio.Task[Changes]]) -> None:
+    async def close(self, watchers: list[asyncio.Task[WatchedChanges]]) -> None:
         await self.poller.close()
         assert self.in_flight == {}
         for watcher in watchers:

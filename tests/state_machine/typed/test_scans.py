@@ -7,7 +7,7 @@ from typing import TypedDict
 import pytest
 
 from paxos.state_machine import CommandError, TypedStateMachine, command, query
-from paxos.state_machine._classic.shapes import RecordShape
+from paxos.state_machine._classic.shapes import TrackedStruct
 
 READ_ONLY = query(read_only=True)
 
@@ -70,7 +70,7 @@ def shop_with(read, mark=query):
 def test_only_a_read_only_query_saves_no_records(monkeypatch, read, mark, saves):
     shop, scan = shop_with(read, mark)
     saved = []
-    monkeypatch.setattr(RecordShape, "visit", lambda _, record, *_place: saved.append(record))
+    monkeypatch.setattr(TrackedStruct, "visit", lambda _, record, *_place: saved.append(record))
     shop.query(scan)
     assert bool(saved) == saves
 

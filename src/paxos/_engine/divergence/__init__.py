@@ -9,9 +9,9 @@ deterministic or was edited, or if a database is damaged. A node never guesses w
 
 | File | Contents |
 |---|---|
-| `record` | what a node records about the first run of each entry |
-| `unsaved` | what it has yet to add to that record |
-| `replay` | the comparison of a replay with that record |
+| `first_run` | what a node records about the first run of each entry |
+| `unsaved` | what it has yet to add to that |
+| `replay` | the comparison of a replay with that |
 | `comparison` | the comparison with peers, and its messages |
 | `sampler` | when a state is small enough to compare between snapshots |
 | `markers` | the comparison of whole states, on request |

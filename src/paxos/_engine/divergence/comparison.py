@@ -14,7 +14,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType, msgpack
 from msgspec.structs import replace
 
 from paxos._engine.divergence.findings import Difference, Divergence, Span, unique
-from paxos._engine.divergence.record import Sample
+from paxos._engine.divergence.first_run import Sample
 from paxos._engine.divergence.verdict import RESULTS, QuorumVerdict, earliest_of
 from paxos._wire.peers import Digests
 from paxos.codec._decision import UNREADABLE, MalformedError

@@ -11,8 +11,8 @@ from functools import partial
 from typing import Any, Final
 
 from paxos._engine.divergence.findings import Reading, Stage
+from paxos._engine.divergence.first_run import Sample
 from paxos._engine.divergence.observer import Observer
-from paxos._engine.divergence.record import Sample
 from paxos._engine.divergence.world import MonitorWorld
 from paxos._engine.log_service import LogService
 from paxos.heartbeat import NEVER

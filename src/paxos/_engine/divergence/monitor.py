@@ -24,9 +24,9 @@ from paxos._engine.divergence.findings import (
     describe_replay,
     unique,
 )
+from paxos._engine.divergence.first_run import FirstRun
 from paxos._engine.divergence.markers import Markers
 from paxos._engine.divergence.observer import Observer
-from paxos._engine.divergence.record import RunRecord
 from paxos._engine.divergence.scans import Scans
 from paxos._engine.divergence.world import MonitorWorld
 from paxos._engine.log_service import LogService
@@ -135,7 +135,7 @@ class Monitor:
             copy_bytes,
         )
 
-    def stop(self) -> RunRecord:
+    def stop(self) -> FirstRun:
         """Return the last page of a clean stop, with a sample of the state if that is quick."""
         self._observer.on_change = None
         self._observer.on_marker = None

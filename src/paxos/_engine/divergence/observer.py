@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any
 
 from paxos._engine.divergence.comparison import Comparison
-from paxos._engine.divergence.record import Sample
+from paxos._engine.divergence.first_run import Sample
 from paxos._engine.divergence.replay import ReplayCheck
 from paxos._engine.divergence.sampler import SMALL_BYTES, Sampler
 from paxos._engine.pacing.budget import Clock

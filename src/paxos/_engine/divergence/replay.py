@@ -10,8 +10,8 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from paxos._engine.divergence.findings import MAX_NAMES, REPLAY_MANUAL, Difference, unique
-from paxos._engine.divergence.record import Code, Page, Result, RunRecord, Sample, result_of
-from paxos._engine.divergence.unsaved import UnsavedRecord
+from paxos._engine.divergence.first_run import Code, FirstRun, Page, Result, Sample, result_of
+from paxos._engine.divergence.unsaved import UnsavedResults
 from paxos.errors import FaultError
 from paxos.log.entries import Commands, Entry
 from paxos.state_machine._calls.composite import OBJECTS, OWN, Composite, components_of, own_machine
@@ -90,7 +90,7 @@ class ReplayCheck:
     def __init__(
         self,
         replica: Replica[Any],
-        record: RunRecord,
+        first_run: FirstRun,
         logged: range,
         *,
         accepts_loss: bool,
@@ -111,10 +111,10 @@ class ReplayCheck:
         self.edited_timers: list[EditedTimerError] = []
         """What `check_code` would have raised, if changes were not accepted."""
 
-        self.expected_state = record.page.state
+        self.expected_state = first_run.page.state
         """The last sample of the first run, until `check_state` has compared it."""
 
-        self.expected_stop_state = record.page.stop_state
+        self.expected_stop_state = first_run.page.stop_state
         """The same for a large state, which the caller reads in steps: see `check_stop_state`."""
 
         self.compared_below = logged.start
@@ -132,16 +132,16 @@ class ReplayCheck:
         self._accepts_loss = accepts_loss
         self._accepts_changes = accepts_changes
         self._short_code = _code_of(replica)
-        self._old_code = record.code
-        self._accepted_code = record.code or self._code
+        self._old_code = first_run.code
+        self._accepted_code = first_run.code or self._code
         """The class as of the last time that no difference was unresolved."""
 
         self._has_effects = bool(self._code.effects)
-        self._expected = record.page.results
-        self._expected_effects = record.page.effects
-        self.recorded_below = _recorded_below(record.page)
-        self._earlier = record.page.difference
-        self._unsaved = UnsavedRecord()
+        self._expected = first_run.page.results
+        self._expected_effects = first_run.page.effects
+        self.recorded_below = _recorded_below(first_run.page)
+        self._earlier = first_run.page.difference
+        self._unsaved = UnsavedResults()
         self._is_state_in_doubt = False
         """Whether the recorded samples must stay, so that the old code can match them again."""
 
@@ -402,7 +402,7 @@ class ReplayCheck:
         self._unsaved.accept_corrections()
         self._unsaved.forget_samples(self._replica.applied_below)
 
-    def take_unsaved(self) -> RunRecord:
+    def take_unsaved(self) -> FirstRun:
         """Return what has not been saved yet."""
         if self.doubtful:
             return self._unsaved.take(None, self.difference)

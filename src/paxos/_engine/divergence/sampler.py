@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from math import inf
 from typing import Any, Final
 
-from paxos._engine.divergence.record import Sample
+from paxos._engine.divergence.first_run import Sample
 from paxos._engine.pacing.budget import Clock
 from paxos.state_machine._calls.composite import OBJECTS, OWN, Composite, components_of
 from paxos.state_machine._classes.application import StateMachine

@@ -5,8 +5,8 @@ from contextlib import contextmanager
 from typing import Any
 
 from paxos._engine.divergence.containment import Containment
+from paxos._engine.divergence.first_run import Sample
 from paxos._engine.divergence.observer import Observer
-from paxos._engine.divergence.record import Sample
 from paxos._engine.divergence.scanner import Scanner
 from paxos._engine.divergence.world import MonitorWorld
 from paxos._engine.log_service import LogService

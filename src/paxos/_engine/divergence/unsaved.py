@@ -1,10 +1,10 @@
 """Collects what a node has yet to add to its record of results."""
 
 from paxos._engine.divergence.findings import Difference
-from paxos._engine.divergence.record import Code, Page, Result, RunRecord, Sample
+from paxos._engine.divergence.first_run import Code, FirstRun, Page, Result, Sample
 
 
-class UnsavedRecord:
+class UnsavedResults:
     """The next page, and the results of a replay that are held back while their difference lasts.
 
     Until then, going back to the old code matches the first results again.
@@ -50,9 +50,9 @@ class UnsavedRecord:
         self._page.effects.update(self._corrections.effects)
         self._corrections = Page()
 
-    def take(self, code: Code | None, difference: Difference | None) -> RunRecord:
+    def take(self, code: Code | None, difference: Difference | None) -> FirstRun:
         """Return the page, with what every page repeats, and start the next one."""
         page = self._page
         page.difference = difference
         self._page = Page()
-        return RunRecord(code, page)
+        return FirstRun(code, page)

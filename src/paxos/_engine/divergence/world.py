@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator
 from typing import Protocol
 
-from paxos._engine.divergence.record import RunRecord
+from paxos._engine.divergence.first_run import FirstRun
 from paxos._engine.divergence.verdict import NodeHistory
 from paxos._engine.events import ServiceInput
 from paxos._wire.peers import Digests
@@ -26,7 +26,7 @@ class MonitorWorld(Protocol):
     def feed(self, input: ServiceInput) -> None:
         """Pass an input to the service."""
 
-    def save(self, record: RunRecord, done: Callable[[], None]) -> None:
+    def save(self, record: FirstRun, done: Callable[[], None]) -> None:
         """Add to the file of results."""
 
     def save_history(self, history: NodeHistory) -> None:

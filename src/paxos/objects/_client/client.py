@@ -30,7 +30,7 @@ from paxos.objects._client.deadlines import (
 from paxos.objects._client.fences import SCOPES, Guard, fences_of
 from paxos.objects._client.reserve import is_essential, submit_to_reserve
 from paxos.objects._client.signals import recording_stop_signals
-from paxos.objects._leases.ephemeral_keys import Overwrite, Place
+from paxos.objects._leases.ephemeral_keys import KeyInObject, Overwrite
 from paxos.objects._leases.lease_client import priority_of
 from paxos.objects._leases.lock_handle import Holding
 from paxos.objects._leases.locks import LEASE_DURATION, Locks
@@ -373,11 +373,11 @@ class ObjectClient:
         self,
         call: Call[R],
         holding: Holding,
-        places: Iterable[Place],
+        places: Iterable[KeyInObject],
         removes: bool,
         sized_as: Call[Any] | None = None,
         *,
-        kept: Container[Place] = (),
+        kept: Container[KeyInObject] = (),
     ) -> Awaitable[R]:
         """Run a command that changes these keys.
 
@@ -394,10 +394,10 @@ class ObjectClient:
         self,
         call: Call[R],
         holding: Holding,
-        places: Iterable[Place],
+        places: Iterable[KeyInObject],
         removes: bool,
         sized_as: Call[Any] | None,
-        kept: Container[Place],
+        kept: Container[KeyInObject],
     ) -> R:
         self.client.check_loop()
         lease = self.locks.lease

@@ -21,7 +21,7 @@ from paxos.state_machine._classes.application import Call
 MAX_PUTS: Final = 500
 """How many writes of ephemeral keys may be in flight, for example under a new lease."""
 
-Place: TypeAlias = tuple[str, bytes | None]
+KeyInObject: TypeAlias = tuple[str, bytes | None]
 """The name of an object and one of its keys, or None for all of them."""
 
 
@@ -78,7 +78,7 @@ class Overwrite:
         """The leases of the kept keys. The write must be sent in `while_leased`, if it has any."""
         return sorted({key.under for key in self.kept if key.value is not None})
 
-    def keep(self, places: Container[Place]) -> None:
+    def keep(self, places: Container[KeyInObject]) -> None:
         """Declare that these keys stay ephemeral."""
         self.kept = [key for key in self.keys if key.place in places]
 
@@ -203,7 +203,7 @@ class EphemeralKeys:
             return list(keys.values())
         return [keys[key]] if key in keys else []
 
-    def begin_overwrite(self, places: Iterable[Place]) -> Overwrite | None:
+    def begin_overwrite(self, places: Iterable[KeyInObject]) -> Overwrite | None:
         """Queue another kind of write. Return None if it affects no ephemeral key."""
         affected: dict[Ephemeral, None] = {}
         for name, key in places:

@@ -10,7 +10,7 @@ from paxos._engine.pacing.timeouts import IdleTimeout
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.heartbeat import NEVER
 from paxos.objects._client.deadlines import OneTry, deadline_after, give_up_time, moving_timeout
-from paxos.objects._leases.ephemeral_keys import KeyWrite, Overwrite, Place
+from paxos.objects._leases.ephemeral_keys import KeyInObject, KeyWrite, Overwrite
 from paxos.objects._leases.lease_client import MAX_FINISHED, LeaseClient, priority_of
 from paxos.objects._leases.lock_handle import Holding
 from paxos.objects._leases.pending_call import RETRY_DELAY, PendingCall, Refusal
@@ -177,7 +177,7 @@ class LeaseDriver:
         """Whether this client has any ephemeral key."""
         return self._lease_client.keys.exist
 
-    def begin_overwrite(self, places: Iterable[Place]) -> Overwrite | None:
+    def begin_overwrite(self, places: Iterable[KeyInObject]) -> Overwrite | None:
         """Announce another kind of write. Return None if it affects no ephemeral key."""
         return self._lease_client.keys.begin_overwrite(places)
 

@@ -29,7 +29,7 @@ from paxos.objects._machine.sizes import Sizes
 from paxos.objects._machine.takers import Takers
 from paxos.objects._machine.views import Views
 from paxos.state_machine._classes.application import TypedStateMachine
-from paxos.state_machine._classic.undo import Changes
+from paxos.state_machine._classic.undo import Tracker
 from paxos.state_machine._classic.untracking import untracker
 from paxos.state_machine._errors import CommandError
 from paxos.state_machine._types.versions import Since
@@ -279,22 +279,22 @@ class ObjectState(TypedStateMachine):
         store._views = Views()
         store.local_clock = LocalClock()
         store.trimmed = deque(maxlen=0)
-        changes: Changes = vars(store)[Changes.KEY]
-        changes.journal.untrack = untracker()
-        for attribute in changes.settled.values():
+        tracker: Tracker = vars(store)[Tracker.KEY]
+        tracker.journal.untrack = untracker()
+        for attribute in tracker.settled.values():
             if isinstance(attribute, dict | list):
-                changes.journal.untrack(cast("object", attribute))
-        store.sizes = Sizes(changes.journal)
+                tracker.journal.untrack(cast("object", attribute))
+        store.sizes = Sizes(tracker.journal)
         return store
 
     def __del__(self) -> None:
         """Break the cycles through the journal, because the collector cannot see the state."""
         super().__del__()
-        changes: Changes | None = vars(self).get(Changes.KEY)
-        if changes is not None:
-            changes.journal.close()
-            changes.journal.unsettled.clear()
-            changes.journal.disordered.clear()
+        tracker: Tracker | None = vars(self).get(Tracker.KEY)
+        if tracker is not None:
+            tracker.journal.close()
+            tracker.journal.unsettled.clear()
+            tracker.journal.disordered.clear()
 
     def _lookup(self, name: str, kind: str) -> Stored | None:
         """Return an object, or None. Raises `CommandError` if it has a different type."""

@@ -25,7 +25,7 @@ from paxos.state_machine._calls.composite import Composite, TimerCounts, Usage
 from paxos.state_machine._classes.application import StateMachine, TypedStateMachine, name_of
 from paxos.state_machine._classes.collisions import check_identity
 from paxos.state_machine._classes.key_values import KeyValues
-from paxos.state_machine._classic.undo import Changes
+from paxos.state_machine._classic.undo import Tracker
 from paxos.state_machine._declarations.backing import BACKING
 from paxos.state_machine._declarations.effects import effect_attributes, effects_of
 from paxos.state_machine._disk.machine import DiskStateMachine
@@ -130,9 +130,9 @@ class MachineWithObjects(StateMachine, Topics, Composite):
         self.objects.active_version = max(objects_version, 1)
         self.has_objects = objects_version > 0
         self.has_own = added_of(version) == added_of(self.version)
-        changes: Changes | None = getattr(self.own, Changes.KEY, None)
-        if changes is not None and self.has_objects:  # all nodes start to check at the same slot
-            changes.journal.checks_heaps = objects_version >= CHECKS_HEAPS
+        tracker: Tracker | None = getattr(self.own, Tracker.KEY, None)
+        if tracker is not None and self.has_objects:  # all nodes start to check at the same slot
+            tracker.journal.checks_heaps = objects_version >= CHECKS_HEAPS
 
     @property
     def _active(self) -> TypedStateMachine:

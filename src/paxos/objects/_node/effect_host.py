@@ -11,7 +11,7 @@ from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.timers import CALL
 from paxos.objects._values.stored_coder import stored_coder_for
 from paxos.state_machine._classes.application import TypedStateMachine
-from paxos.state_machine._classic.undo import Changes, changes_of
+from paxos.state_machine._classic.undo import Tracker, tracker_of
 from paxos.state_machine._declarations.effects import (
     CancelTimer,
     Effect,
@@ -38,7 +38,7 @@ class EffectHost:
             )
         effects.host = self
         self._recorded = effects.recorded
-        self._journal = changes_of(own).journal
+        self._journal = tracker_of(own).journal
         self._objects = objects
         self._is_in_command = False
         self._checksum = 0
@@ -127,8 +127,8 @@ def why_not_put(objects: Objects, name: str, kind: str) -> str:
 
 def change[R](objects: Objects, step: Callable[..., R], *arguments: object) -> R:
     """Change the objects between two commands. Nothing can undo that, so an error is fatal."""
-    changes: Changes = vars(objects)[Changes.KEY]
-    run = changes.run if changes.always_undoes else changes.run_without_undo
+    tracker: Tracker = vars(objects)[Tracker.KEY]
+    run = tracker.run if tracker.always_undoes else tracker.run_without_undo
     try:
         return run(vars(objects), step, arguments)
     except BaseException as error:

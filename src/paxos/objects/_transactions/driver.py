@@ -8,7 +8,7 @@ from typing import Final, NoReturn, cast
 from paxos.errors import MisuseError
 from paxos.objects._client.client import ObjectClient
 from paxos.objects._client.deadlines import NO_WAIT, OneTry, deadline_after
-from paxos.objects._leases.ephemeral_keys import Place
+from paxos.objects._leases.ephemeral_keys import KeyInObject
 from paxos.objects._leases.lock_handle import Holding
 from paxos.objects._transactions.buffer import UNSUPPORTED, TransactionBuffer
 from paxos.objects._values.unknown_fields import UnknownFields
@@ -52,7 +52,7 @@ class Attempt:
         self.unknown_fields = UnknownFields()
         self._past_reads = cluster._past_reads  # pyright: ignore[reportPrivateUsage] - same package
         self._settings = cluster._settings  # pyright: ignore[reportPrivateUsage] - same package
-        self._written: dict[Place, bool] = {}
+        self._written: dict[KeyInObject, bool] = {}
         """The changed keys, and whether all writes of each keep it ephemeral."""
 
         self._has_read = False
@@ -151,7 +151,7 @@ class Attempt:
 
     read = change
 
-    def run_at_once[R](self, call: Call[R], overwritten: Place | None = None) -> R:
+    def run_at_once[R](self, call: Call[R], overwritten: KeyInObject | None = None) -> R:
         """Run a call that needs no read from the cluster. Any thread may call this."""
         with self._lock:
             if self._has_ended:
@@ -189,9 +189,9 @@ class Attempt:
         self,
         call: Call[R],
         holding: Holding,
-        places: Sequence[Place],
+        places: Sequence[KeyInObject],
         *,
-        kept: Sequence[Place] = (),
+        kept: Sequence[KeyInObject] = (),
         **_: object,
     ) -> R:
         """Run a write in the draft. After the commit, only the `kept` keys stay ephemeral."""

@@ -20,7 +20,7 @@ from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.records import Watched
 from paxos.objects._waiting.query_polls import QueryPolls, fail, wake
 from paxos.objects._waiting.semaphore import FifoSemaphore
-from paxos.objects._waiting.watch import CLOSED, ChangePoller, Changes
+from paxos.objects._waiting.watch import CLOSED, ChangePoller, WatchedChanges
 from paxos.state_machine._classes.application import Call
 from paxos.state_machine._types.serializers import Timeout, check_seconds
 
@@ -133,7 +133,7 @@ class Waits:
         if len(self._queries) >= MAX_OWN_POLLS:
             await self._lock_poller.after(Watched(lock, "", token, b""))
 
-    async def _changed_locks(self, watched: list[Watched]) -> dict[int, Changes]:
+    async def _changed_locks(self, watched: list[Watched]) -> dict[int, WatchedChanges]:
         call = Objects.changed_locks.call([(lock.name, lock.number) for lock in watched])
         result = await self._cluster.read_when_changed(call, encode([]))
         return {} if result is None else dict.fromkeys(call.decode(result))

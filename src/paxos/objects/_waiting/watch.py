@@ -38,16 +38,18 @@ MAX_WATCHES: Final = 100_000
 
 CLOSED: Final = "the cluster was closed: watch inside its block"
 
-Changes: TypeAlias = list[RawChange] | None
+WatchedChanges: TypeAlias = list[RawChange] | None
 """The next changes of an object, or None if some have been dropped."""
 
-Group: TypeAlias = dict[asyncio.Future[Changes], Watched]
+Group: TypeAlias = dict[asyncio.Future[WatchedChanges], Watched]
 
 
 class ChangePoller:
     """Delivers the next changes of an object to each of its watchers."""
 
-    def __init__(self, fetch: Callable[[list[Watched]], Awaitable[dict[int, Changes]]]) -> None:
+    def __init__(
+        self, fetch: Callable[[list[Watched]], Awaitable[dict[int, WatchedChanges]]]
+    ) -> None:
         """`fetch` waits for changes to any of the given objects, and returns them by index."""
         self._fetch = fetch
         self._pending: Group = {}
@@ -78,10 +80,10 @@ class ChangePoller:
         if self._is_closed:
             raise MisuseError(CLOSED)
 
-    async def after(self, watched: Watched) -> Changes:
+    async def after(self, watched: Watched) -> WatchedChanges:
         """Wait for the next changes. Raises the error of a failed poll."""
         self.check_open()
-        waiter: asyncio.Future[Changes] = asyncio.get_running_loop().create_future()
+        waiter: asyncio.Future[WatchedChanges] = asyncio.get_running_loop().create_future()
         self._pending[waiter] = watched
         self._poll_soon()
         return await waiter

@@ -11,7 +11,7 @@ from paxos._engine.client.dialer import Dialer
 from paxos._wire.rpc import LogStatus
 from paxos.proof.sim.log.key_value import KeyValueMachine, RecordMachine
 from paxos.state_machine._calls.sessions import ClientRequest, Outcome, Sessions, answered
-from paxos.state_machine._classic.undo import Changes, State
+from paxos.state_machine._classic.undo import State, Tracker
 from paxos.state_machine._replica.executor import Executor
 from paxos.state_machine._replica.replica import Replica
 
@@ -69,7 +69,7 @@ class RollsBackToSnapshot(Replica[KeyValueMachine]):
         super()._check_ready_to_apply(slot)
 
 
-class KeepsAliases(Changes):
+class KeepsAliases(Tracker):
     """Does not copy an object that a command has put into the state twice."""
 
     __slots__ = ()
@@ -83,7 +83,7 @@ class SharesARecord(RecordMachine):
     """Keeps one record in two places, although a snapshot restores two records."""
 
     def __init__(self, *_args: object, **_kwargs: object) -> None:
-        vars(self)[Changes.KEY].__class__ = KeepsAliases
+        vars(self)[Tracker.KEY].__class__ = KeepsAliases
 
 
 class _DialerWithFixedMembers(Dialer):

@@ -4,8 +4,8 @@ from contextlib import suppress
 from math import inf
 from typing import Any
 
+from paxos._engine.divergence.first_run import FirstRun, FirstRunOwner, decode_first_run
 from paxos._engine.divergence.observer import Observer
-from paxos._engine.divergence.record import RecordOwner, RunRecord, decode_record
 from paxos._engine.divergence.replay import ReplayCheck
 from paxos._engine.pacing.budget import stopped_clock
 from paxos.durable.errors import StorageError
@@ -15,10 +15,10 @@ from paxos.runtime._data_dir.verdict import VerdictFile
 from paxos.state_machine._replica.replica import Replica
 
 
-def record_of(survivor: Survivor) -> RunRecord:
+def record_of(survivor: Survivor) -> FirstRun:
     """Return the node's record, with its newest sample as the state to expect."""
-    owner = RecordOwner(survivor.owner.incarnation, survivor.anchor.machine)
-    record = decode_record(read_results(survivor.directory), owner)
+    owner = FirstRunOwner(survivor.owner.incarnation, survivor.anchor.machine)
+    record = decode_first_run(read_results(survivor.directory), owner)
     page = record.page
     page.difference = None  # it belongs to an earlier deploy
     samples = [sample for sample in (page.stop_state, page.state) if sample is not None]

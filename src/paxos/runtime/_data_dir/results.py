@@ -6,13 +6,13 @@ from pathlib import Path
 from typing import Final
 
 from paxos._engine.divergence.findings import Difference
-from paxos._engine.divergence.record import (
+from paxos._engine.divergence.first_run import (
+    FirstRun,
+    FirstRunOwner,
     Header,
     Page,
-    RecordOwner,
-    RunRecord,
     compacted,
-    decode_record,
+    decode_first_run,
     encode_page,
 )
 from paxos.durable.disk import Directory, Disk
@@ -37,7 +37,7 @@ def read_results(directory: Directory) -> bytes:
 class ResultsFile:
     """Writes the file, in a data directory that the caller has locked. All calls block."""
 
-    def __init__(self, disk: Disk, data_dir: Path, owner: RecordOwner) -> None:
+    def __init__(self, disk: Disk, data_dir: Path, owner: FirstRunOwner) -> None:
         self._disk = disk
         self._data_dir = data_dir
         self._owner = owner
@@ -49,32 +49,32 @@ class ResultsFile:
         self._difference: Difference | None = None
         self._has_failed = False
 
-    def read(self) -> RunRecord:
+    def read(self) -> FirstRun:
         """Return what an earlier process has recorded."""
         with Directory(self._disk, self._data_dir) as directory:
-            return decode_record(read_results(directory), self._owner)
+            return decode_first_run(read_results(directory), self._owner)
 
-    def is_quick(self, record: RunRecord, snapshot_below: int) -> bool:
+    def is_quick(self, first_run: FirstRun, snapshot_below: int) -> bool:
         """Whether `save` would only append to the page cache. This does not block."""
-        return not (self._must_rewrite(record, snapshot_below) or self._must_sync(record))
+        return not (self._must_rewrite(first_run, snapshot_below) or self._must_sync(first_run))
 
-    def _must_rewrite(self, record: RunRecord, snapshot_below: int) -> bool:
+    def _must_rewrite(self, first_run: FirstRun, snapshot_below: int) -> bool:
         is_outdated = snapshot_below > self._compacted_below and self._size > MIN_COMPACTED_BYTES
-        return is_outdated or Header(self._owner, record.code) != self._header
+        return is_outdated or Header(self._owner, first_run.code) != self._header
 
-    def _must_sync(self, record: RunRecord) -> bool:
-        return record.page.difference != self._difference
+    def _must_sync(self, first_run: FirstRun) -> bool:
+        return first_run.page.difference != self._difference
 
-    def save(self, record: RunRecord, snapshot_below: int, *, sync: bool = False) -> None:
+    def save(self, first_run: FirstRun, snapshot_below: int, *, sync: bool = False) -> None:
         """Add a page. A failure only weakens the next check, so it is just logged."""
-        page = record.page
+        page = first_run.page
         try:
             with Directory(self._disk, self._data_dir) as directory:
-                if self._must_rewrite(record, snapshot_below):
-                    header = Header(self._owner, record.code)
+                if self._must_rewrite(first_run, snapshot_below):
+                    header = Header(self._owner, first_run.code)
                     self._rewrite(directory, header, page, snapshot_below)
                 else:
-                    self._append(directory, page, sync=sync or self._must_sync(record))
+                    self._append(directory, page, sync=sync or self._must_sync(first_run))
         except StorageError as error:
             self.report_failure(error)
             if isinstance(error, LostError):

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any
 
 from paxos._engine.divergence.findings import describe_replay
+from paxos._engine.divergence.first_run import FirstRun, FirstRunOwner, Sample, handles_in
 from paxos._engine.divergence.observer import Observer
-from paxos._engine.divergence.record import RecordOwner, RunRecord, Sample, handles_in
 from paxos._engine.divergence.replay import ReplayCheck
 from paxos._engine.replication.catch_up import catch_up
 from paxos._engine.storage.storage_upkeep import is_partial
@@ -59,16 +59,16 @@ class CheckedReplay:
         self._node_id = store.owner.node_id
         self._data_dir = data_dir.absolute()
         self.verdict_file = VerdictFile(self._data_dir, store.owner.incarnation, disk)
-        owner = RecordOwner(store.owner.incarnation, store.machine)
+        owner = FirstRunOwner(store.owner.incarnation, store.machine)
         self._file = ResultsFile(disk or real_disk(), self._data_dir, owner)
-        record = self._file.read()
-        self.former_handles = handles_in(record)
+        first_run = self._file.read()
+        self.former_handles = handles_in(first_run)
 
         logged = range(self._snapshot_below, store.state.first + len(store.state.votes))
         if accepts_changes:
             executor_of(replica).accepts_rows_below = logged.stop
         self._check = ReplayCheck(
-            replica, record, logged, accepts_loss=accepts_loss, accepts_changes=accepts_changes
+            replica, first_run, logged, accepts_loss=accepts_loss, accepts_changes=accepts_changes
         )
         self.observer = Observer(replica, self._check, secrets.randbits(61), time.monotonic)
 
@@ -177,13 +177,13 @@ class CheckedReplay:
         check.is_unreported = False
         self.save(check.take_unsaved())
 
-    def saves_quickly(self, record: RunRecord) -> bool:
+    def saves_quickly(self, first_run: FirstRun) -> bool:
         """Whether `save` needs no sync. The event loop may ask while the disk thread is idle."""
-        return self._file.is_quick(record, self._snapshot_below)
+        return self._file.is_quick(first_run, self._snapshot_below)
 
-    def save(self, record: RunRecord, *, sync: bool = False) -> None:
+    def save(self, first_run: FirstRun, *, sync: bool = False) -> None:
         """Add a page to the record."""
-        self._file.save(record, self._snapshot_below, sync=sync)
+        self._file.save(first_run, self._snapshot_below, sync=sync)
 
     @property
     def _snapshot_below(self) -> int:

@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Iterator
 
-from paxos._engine.divergence.record import Code
+from paxos._engine.divergence.first_run import Code
 from paxos.state_machine._declarations.calls import decode_call
 from paxos.state_machine._errors import UnknownCommandError
 from paxos.state_machine._evaluation.gaps import gaps_between, release_schema

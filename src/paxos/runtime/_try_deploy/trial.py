@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from paxos._engine.divergence.findings import Difference
-from paxos._engine.divergence.record import RunRecord, handles_in
+from paxos._engine.divergence.first_run import FirstRun, handles_in
 from paxos._engine.divergence.replay import ReplayCheck
 from paxos._engine.storage.storage_upkeep import is_partial
 from paxos.durable.disk import Directory, real_disk
@@ -147,7 +147,7 @@ def _doubts_about_replay(
             return
 
 
-def _check_state(trial: Trial, recorded: Recorded, level: int, record: RunRecord) -> None:
+def _check_state(trial: Trial, recorded: Recorded, level: int, record: FirstRun) -> None:
     try:
         warnings = check_edits(recorded, level, handles_in(record))
     except MisuseError as error:

@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 from typing import cast
 from weakref import proxy
 
-from paxos.state_machine._classic.undo import Journal, changes_of
+from paxos.state_machine._classic.undo import Journal, tracker_of
 from paxos.state_machine._declarations.effects import Effects, effect_attributes, effects_of
 from paxos.state_machine._disk.machine import DiskStateMachine, receipts_of
 from paxos.state_machine._disk.receipts import Receipts
@@ -21,7 +21,7 @@ class Context:
 
         self._machine = cast("DiskStateMachine", proxy(machine))
         self._effects = cast("Effects", proxy(effects_of(machine)))
-        self._journal = cast("Journal", proxy(changes_of(machine).journal))
+        self._journal = cast("Journal", proxy(tracker_of(machine).journal))
         self._receipts = cast("Receipts", proxy(receipts_of(cast("DiskStateMachine", machine))))
         self._has_timers = any(it.jobs is None for it in effect_attributes(type(machine)))
 

@@ -11,7 +11,7 @@ from paxos.sqlite._calls.database import Database
 from paxos.sqlite._dbapi.current import check_orms, current
 from paxos.sqlite._node.storage import SQLiteStorage
 from paxos.state_machine._classes.application import StateMachine, command
-from paxos.state_machine._classic.undo import Changes
+from paxos.state_machine._classic.undo import Tracker
 from paxos.state_machine._database.storage import Place, Storage
 from paxos.state_machine._declarations.running import RUNNING
 from paxos.state_machine._disk.machine import DiskStateMachine, receipts_of
@@ -84,7 +84,7 @@ class SQLiteStateMachine(DiskStateMachine):
     @property
     def db(self) -> Database:
         """This node's database. Only a command can change it."""
-        if Changes.KEY not in self.__dict__:  # this instance exists for one call
+        if Tracker.KEY not in self.__dict__:  # this instance exists for one call
             return current() or _refuse_other_thread()
         storage: SQLiteStorage = receipts_of(self).storage  # type: ignore[assignment] # see `_new_storage`
         if not storage.is_in_use:  # a command or query has prepared it already
@@ -96,7 +96,7 @@ class SQLiteStateMachine(DiskStateMachine):
     @command
     def compare_rows(self) -> None:
         """Make all nodes scan their rows as of this command, and report any difference."""
-        if Changes.KEY in self.__dict__:
+        if Tracker.KEY in self.__dict__:
             receipts_of(self).is_scan_requested = True
         else:
             getattr(self, RUNNING).rows.request_scan()
@@ -110,7 +110,7 @@ class SQLiteStateMachine(DiskStateMachine):
         Raises:
             MisuseError: A command or query is running.
         """
-        if Changes.KEY not in self.__dict__:  # `read_local` has just committed
+        if Tracker.KEY not in self.__dict__:  # `read_local` has just committed
             call = getattr(self, RUNNING)
             if call.is_command:
                 raise MisuseError(_NO_READER)

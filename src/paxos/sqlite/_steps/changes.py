@@ -1,6 +1,6 @@
 """The statements of one command or migration, as the log stores them. No I/O.
 
-The first byte is the format, and the second is the `Kind`. A `Changes` in msgpack follows.
+The first byte is the format, and the second is the `Kind`. A `StepSQL` in msgpack follows.
 """
 
 from datetime import datetime
@@ -35,7 +35,7 @@ class Statement(Struct, array_like=True, omit_defaults=True):
     """One statement that can write, with its outcome, and whatever could differ between nodes."""
 
     text: int
-    """Its position in `Changes.texts`."""
+    """Its position in `StepSQL.texts`."""
 
     rows: list[Any]
     """A `Row` for each run. Only the last can have failed."""
@@ -64,7 +64,7 @@ class Statement(Struct, array_like=True, omit_defaults=True):
     """
 
 
-class Changes(Struct, array_like=True):
+class StepSQL(Struct, array_like=True):
     """The statements, in the order in which they ran."""
 
     release: str
@@ -77,12 +77,12 @@ class Changes(Struct, array_like=True):
 
 
 _encode = msgpack.Encoder().encode
-_decoder = msgpack_decoder(Changes)
+_decoder = msgpack_decoder(StepSQL)
 _HEADS: Final = {kind: bytes([FORMAT, kind]) for kind in Kind}
 _KINDS: Final = {head: kind for kind, head in _HEADS.items()}
 
 
-def encode(kind: Kind, changes: Changes) -> bytes:
+def encode(kind: Kind, changes: StepSQL) -> bytes:
     """Return the stored form."""
     if changes.checksums is None:  # as at format level 1
         return _HEADS[kind] + _encode((changes.release, changes.texts, changes.statements))
@@ -98,7 +98,7 @@ def size_of_rows(rows: list[Row], limit: int) -> int:
         return 0
 
 
-def decode(data: bytes) -> tuple[Kind, Changes]:
+def decode(data: bytes) -> tuple[Kind, StepSQL]:
     """Reverse `encode`, or raise `MachineError`."""
     kind = _KINDS.get(data[:2])
     if kind is None:

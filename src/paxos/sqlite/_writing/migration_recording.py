@@ -12,7 +12,7 @@ from paxos.sqlite._calls.guard import Guard
 from paxos.sqlite._disk.owned_connection import MIGRATION
 from paxos.sqlite._language.schema import check_search_settings
 from paxos.sqlite._language.sql import names_in, special_verb
-from paxos.sqlite._steps.changes import Changes, Kind, Row
+from paxos.sqlite._steps.changes import Kind, Row, StepSQL
 from paxos.sqlite._writing.recording import Recording
 from paxos.state_machine._evaluation.limits import MAX_CHANGE_BYTES
 
@@ -93,7 +93,7 @@ def _is_skipped(sql: str) -> bool:
             return False
 
 
-def _is_last_write_undone(changes: Changes) -> bool:
+def _is_last_write_undone(changes: StepSQL) -> bool:
     """A tool that never commits reports success, but loses at least the record of its run."""
     is_undone = False
     later_savepoints: list[str] = []

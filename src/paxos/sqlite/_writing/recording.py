@@ -42,10 +42,10 @@ from paxos.sqlite._language.sql import (
 )
 from paxos.sqlite._steps.changes import (
     STATEMENT_BYTES,
-    Changes,
     Kind,
     Row,
     Statement,
+    StepSQL,
     encode,
     size_of_rows,
 )
@@ -249,9 +249,9 @@ class Recording(DatabaseCall):
         self._statements.append(Statement(self._texts.setdefault(sql, len(self._texts)), [()]))
         self._has_written = True
 
-    def _changes(self) -> Changes:
+    def _changes(self) -> StepSQL:
         checksums = None if self._checksums is None else self._checksums.values
-        return Changes(sqlite3.sqlite_version, list(self._texts), self._statements, checksums)
+        return StepSQL(sqlite3.sqlite_version, list(self._texts), self._statements, checksums)
 
     def _begin(self) -> None:
         guard = self.guard

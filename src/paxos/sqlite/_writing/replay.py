@@ -14,7 +14,7 @@ from paxos.sqlite._disk.connection_state import flush_searches, history_of, set_
 from paxos.sqlite._disk.failures import code_of, is_deterministic, is_stale_index
 from paxos.sqlite._disk.owned_connection import READER, REPLAY
 from paxos.sqlite._language.sql import SCHEMA_VERBS, special_verb
-from paxos.sqlite._steps.changes import Changes, Kind, Statement, decode
+from paxos.sqlite._steps.changes import Kind, Statement, StepSQL, decode
 from paxos.sqlite._steps.checksums import first_difference
 from paxos.sqlite._steps.inputs import RecordedInputs
 from paxos.sqlite._steps.parameters import adapts_plain_types, shielded
@@ -62,7 +62,7 @@ def replay(guard: Guard, changes: bytes, on_difference: OnDifference = _refuse) 
             guard.use(flush_searches)  # as on the leader
 
 
-def run_changes(guard: Guard, changes: Changes, on_difference: OnDifference = _refuse) -> None:
+def run_changes(guard: Guard, changes: StepSQL, on_difference: OnDifference = _refuse) -> None:
     """Run the statements, while no call is using the guard."""
     guard.prepare()
     cursor = guard.connection.cursor()

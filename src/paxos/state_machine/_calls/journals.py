@@ -3,7 +3,7 @@
 from paxos._history.rules import select_rules
 from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._calls.sessions import Origin
-from paxos.state_machine._classes.application import StateMachine, TypedStateMachine, changes_of
+from paxos.state_machine._classes.application import StateMachine, TypedStateMachine, tracker_of
 from paxos.state_machine._classic.inactive import watch_inactive_parts
 from paxos.state_machine._classic.undo import Journal
 from paxos.state_machine._declarations.backing import BACKING
@@ -13,7 +13,7 @@ from paxos.state_machine._incidents import Incidents
 def journal_of(machine: StateMachine) -> Journal | None:
     """Return the journal of the user's machine, if that is typed."""
     own = own_machine(machine)
-    return changes_of(own).journal if isinstance(own, TypedStateMachine) else None
+    return tracker_of(own).journal if isinstance(own, TypedStateMachine) else None
 
 
 def incidents_of(machine: StateMachine) -> Incidents:
@@ -31,9 +31,9 @@ def follow_log(
     own = own_machine(machine)
     if not isinstance(own, TypedStateMachine):
         return
-    changes = changes_of(own)
-    journal = changes.journal
+    tracker = tracker_of(own)
+    journal = tracker.journal
     select_rules(journal, machine, origin)
     journal.incidents = incidents or Incidents()
     if BACKING not in vars(own):  # a tree keeps the values of inactive versions
-        watch_inactive_parts(changes, vars(own))
+        watch_inactive_parts(tracker, vars(own))

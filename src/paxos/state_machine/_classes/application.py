@@ -18,7 +18,7 @@ from paxos.state_machine._classes.without_log import WithoutLog
 from paxos.state_machine._classic.classes import classic_of, inspect_as_classic
 from paxos.state_machine._classic.machine import ClassicBacking, start_tracking
 from paxos.state_machine._classic.operations import Operations
-from paxos.state_machine._classic.undo import Changes, State, changes_of
+from paxos.state_machine._classic.undo import State, Tracker, tracker_of
 from paxos.state_machine._declarations.attributes import add_effect_attributes, state_annotations
 from paxos.state_machine._declarations.backing import BACKING, Backing
 from paxos.state_machine._declarations.base import StateMachine, name_of
@@ -57,11 +57,11 @@ __all__ = [
     "MachineMethod",
     "StateMachine",
     "TypedStateMachine",
-    "changes_of",
     "command",
     "command_table_of",
     "name_of",
     "query",
+    "tracker_of",
     "traits_of",
     "validates_first",
 ]
@@ -137,29 +137,29 @@ class TypedStateMachine(StateMachine):
         check_decided(cls, slots_of(cls))
         machine = super().__new__(cls)
         machine.active_version = 1
-        changes = Changes(cls._attributes, always_undoes=cls._always_undoes)
+        tracker = Tracker(cls._attributes, always_undoes=cls._always_undoes)
         if cls._declaration.may_run_once:
             for name, attribute in cls._declaration.attributes.items():
                 setattr(machine, name, attribute.first())
             initial = {name: getattr(cls, name, None) for name in cls._attributes}
-            changes.initial_kinds = empty_special_dicts(initial, cls._attributes)
+            tracker.initial_kinds = empty_special_dicts(initial, cls._attributes)
         else:
-            changes.track(classic_of(cls).attributes)
-            for name, shape in changes.attributes.items():
-                setattr(machine, name, shape.hold(shape.first(), changes.journal))
-        vars(machine)[Changes.KEY] = changes
-        changes.accept(vars(machine))
+            tracker.track(classic_of(cls).attributes)
+            for name, shape in tracker.attributes.items():
+                setattr(machine, name, shape.hold(shape.first(), tracker.journal))
+        vars(machine)[Tracker.KEY] = tracker
+        tracker.accept(vars(machine))
         return machine
 
     def __del__(self) -> None:
         """Free a replaced state now, instead of waiting for the garbage collector."""
-        changes: Changes | None = stored_vars(self).get(Changes.KEY)
-        if changes is not None:
-            changes.accept({})  # its copy of the attributes is a reference cycle
+        tracker: Tracker | None = stored_vars(self).get(Tracker.KEY)
+        if tracker is not None:
+            tracker.accept({})  # its copy of the attributes is a reference cycle
 
     def __getstate__(self) -> State:
         """Omit the undo log, so that a copy gets its own."""
-        return {name: value for name, value in vars(self).items() if name != Changes.KEY}
+        return {name: value for name, value in vars(self).items() if name != Tracker.KEY}
 
     def apply(self, command: bytes) -> bytes:
         """Run an encoded call of a `@command` on this instance, and return its encoded result.
@@ -198,12 +198,12 @@ class TypedStateMachine(StateMachine):
             run()
             return
         start_tracking(self)
-        changes_of(self).clean_up(vars(self), run)
+        tracker_of(self).clean_up(vars(self), run)
 
     def run_kept(self, run: Callable[[], object]) -> None:
         """Call `run` atomically, as if it were a command."""
         start_tracking(self)
-        changes_of(self).run(vars(self), run)
+        tracker_of(self).run(vars(self), run)
 
 
 def _inspect_to_run_once(cls: Any, annotations: dict[str, Any]) -> None:
@@ -261,18 +261,18 @@ def _checking_state(init: Callable[..., None]) -> Callable[..., None]:
 def _check_initial_state(machine: Any) -> None:
     """Check what `__init__` has assigned, and replace each value of the state by a copy."""
     state = machine.__dict__
-    changes = changes_of(machine)
+    tracker = tracker_of(machine)
     if not machine._declaration.why_never_once:
         others = set(state).intersection(other_attributes(machine))
         check_decided(type(machine), others)
         if machine.runs_on_every_node is False:
             check_state_not_shared(machine, others)
-        changes.allow(others, may_assign=bool(machine.runs_on_every_node))
-    changes.initial_kinds |= empty_special_dicts(state, machine._attributes)
-    if changes.is_tracking:
-        changes.accept({})  # treat every attribute as unchecked
-        changes.settle(state)
+        tracker.allow(others, may_assign=bool(machine.runs_on_every_node))
+    tracker.initial_kinds |= empty_special_dicts(state, machine._attributes)
+    if tracker.is_tracking:
+        tracker.accept({})  # treat every attribute as unchecked
+        tracker.settle(state)
     else:
         for name, attribute in machine._declaration.attributes.items():
             state[name] = attribute.checked_copy(getattr(machine, name))
-        changes.accept(state)
+        tracker.accept(state)

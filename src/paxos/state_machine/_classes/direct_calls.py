@@ -12,7 +12,7 @@ from paxos._history.running_rules import is_in_replica
 from paxos.state_machine._classic.classes import classic_of
 from paxos.state_machine._classic.machine import start_tracking
 from paxos.state_machine._classic.operations import undoing_errors
-from paxos.state_machine._classic.undo import Changes
+from paxos.state_machine._classic.undo import Tracker
 from paxos.state_machine._declarations.methods import (
     AnyMethod,
     direct_call,
@@ -28,11 +28,11 @@ def bind(machine: Any, method: AnyMethod) -> Callable[..., Any]:
     if traits_of(method).is_atomic:
         function = undoing_errors(function)
     bound = MethodType(function, machine)
-    changes: Changes | None = getattr(machine, Changes.KEY, None)
-    if changes is None or changes.journal.is_open or changes.journal.is_bypassed:
+    tracker: Tracker | None = getattr(machine, Tracker.KEY, None)
+    if tracker is None or tracker.journal.is_open or tracker.journal.is_bypassed:
         return bound  # it is part of the call that is running
     if method.kind == "query" and not (machine._declaration.may_run_once and is_plain(machine)):
-        return changes.isolated(bound)  # as in `read_local`, which must inspect no type
+        return tracker.isolated(bound)  # as in `read_local`, which must inspect no type
     if runs_once(machine):
         return _as_on_leader(machine, method, bound)
     return _as_on_every_node(machine, method, bound)
@@ -40,7 +40,7 @@ def bind(machine: Any, method: AnyMethod) -> Callable[..., Any]:
 
 def is_plain(machine: Any) -> bool:
     """Whether a machine is outside of any replica, whose log would fix the rules."""
-    journal = getattr(machine, Changes.KEY).journal
+    journal = getattr(machine, Tracker.KEY).journal
     return not (journal.was_made_in_replica or journal.incidents or is_in_replica())
 
 
@@ -52,17 +52,17 @@ def runs_once(machine: Any) -> bool:
 
 
 def _as_on_leader(machine: Any, method: AnyMethod, bound: MethodType) -> Callable[..., Any]:
-    changes: Changes = getattr(machine, Changes.KEY)
+    tracker: Tracker = getattr(machine, Tracker.KEY)
 
     @wraps(bound)
     def run(*args: Any, **kwargs: Any) -> Any:
-        if changes.journal.is_open:  # the caller has kept this bound method
+        if tracker.journal.is_open:  # the caller has kept this bound method
             return bound(*args, **kwargs)
         call = direct_call(method, args, kwargs)
-        if changes.direct_calls is None:
-            changes.direct_calls = PlainInstance(machine, changes.settled)
+        if tracker.direct_calls is None:
+            tracker.direct_calls = PlainInstance(machine, tracker.settled)
         arguments = call.payload.removeprefix(parameters_of(method).head)
-        return call.decode(changes.direct_calls.run(machine, method, arguments))
+        return call.decode(tracker.direct_calls.run(machine, method, arguments))
 
     return run
 

@@ -8,7 +8,7 @@ from msgspec import msgpack
 from paxos.errors import MisuseError
 from paxos.state_machine._classes.direct_calls import runs_once
 from paxos.state_machine._classic.classes import classic_of
-from paxos.state_machine._classic.undo import Changes, Journal
+from paxos.state_machine._classic.undo import Journal, Tracker
 from paxos.state_machine._declarations.calls import decode_call, named
 from paxos.state_machine._declarations.effects import (
     MAX_BYTES,
@@ -38,7 +38,7 @@ class _Handle(EffectHandle):
 
     @property
     def _journal(self) -> Journal:
-        journal: Journal = getattr(self._machine, Changes.KEY).journal
+        journal: Journal = getattr(self._machine, Tracker.KEY).journal
         return journal
 
     def _record(self, effect: Effect) -> None:

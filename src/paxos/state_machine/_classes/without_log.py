@@ -12,7 +12,7 @@ from msgspec import Raw, msgpack
 from paxos.codec._decision import UNREADABLE
 from paxos.state_machine._classes.direct_calls import is_plain
 from paxos.state_machine._classic.classes import classic_of
-from paxos.state_machine._classic.undo import changes_of
+from paxos.state_machine._classic.undo import tracker_of
 from paxos.state_machine._declarations.calls import decode_call, encode_result
 from paxos.state_machine._declarations.initial_values import Attribute
 from paxos.state_machine._errors import MachineError
@@ -53,7 +53,7 @@ class WithoutLog:
             initial = getattr(self._machine, attribute.name)
             value = _with_options(attribute.codec.decode(data), initial)
             setattr(self._machine, attribute.name, attribute.checked_copy(value))
-        changes_of(self._machine).accept(self._machine.__dict__)
+        tracker_of(self._machine).accept(self._machine.__dict__)
 
     def check_nothing_lost(self, _chunks: Iterable[bytes]) -> None:
         """Do nothing, because in a replica, `restore` has refused any data."""

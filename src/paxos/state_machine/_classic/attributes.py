@@ -18,10 +18,10 @@ from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
 from paxos.state_machine._classic.shapes import (
     ClassicShape,
-    CollectionShape,
-    RecordShape,
-    TupleShape,
-    UnionShape,
+    TrackedCollection,
+    TrackedStruct,
+    TrackedTuple,
+    TrackedUnion,
 )
 from paxos.state_machine._types.annotations import kind_of, members_of, origin_of, plain_type
 from paxos.state_machine._types.schemas import check_classic_type, children_of, holds
@@ -83,7 +83,7 @@ def _shape(name: str, annotation: Any, **common: Any) -> ClassicShape:
             if member is not UnsetType:
                 shapes[_class_of(member)] = _shape(name, member)
         fallback = ClassicShape(**common)  # for a value whose class is not a key of `shapes`
-        return UnionShape(members=shapes, other=fallback, **common)
+        return TrackedUnion(members=shapes, other=fallback, **common)
     if origin_of(plain) is tuple:
         return _tuple_shape(get_args(plain), common)
     return _record_shape(plain, info, common)
@@ -106,7 +106,7 @@ def _collection_shape(
     if any(holds(child, _can_change) for child in children):
         value_type = get_args(plain_type(annotation))[-1]
         value_shape = _shape(common["name"], value_type)
-    return CollectionShape(
+    return TrackedCollection(
         is_dict=kind is dict,
         inside=value_shape,
         lengths=_lengths(annotation),
@@ -118,9 +118,9 @@ def _collection_shape(
 def _tuple_shape(item_types: tuple[Any, ...], common: dict[str, Any]) -> ClassicShape:
     name = common["name"]
     if Ellipsis in item_types:
-        return TupleShape(make=tuple, items=repeat(_shape(name, item_types[0])), **common)
+        return TrackedTuple(make=tuple, items=repeat(_shape(name, item_types[0])), **common)
     items = [_shape(name, item_type) for item_type in item_types]
-    return TupleShape(make=tuple, items=items, **common)
+    return TrackedTuple(make=tuple, items=items, **common)
 
 
 def _record_shape(record: Any, info: Any, common: dict[str, Any]) -> ClassicShape:
@@ -144,9 +144,9 @@ def _record_shape(record: Any, info: Any, common: dict[str, Any]) -> ClassicShap
             first=partial(_field_default, field),
         )
     if isinstance(info, inspect.NamedTupleType):
-        return TupleShape(make=record._make, items=list(fields.values()), **common)
+        return TrackedTuple(make=record._make, items=list(fields.values()), **common)
     attrs_post_init = getattr(record, "__attrs_post_init__", None)
-    return RecordShape(
+    return TrackedStruct(
         fields=fields,
         mutable={name: shape for name, shape in fields.items() if shape.is_mutable},
         tracked={name: shape for name, shape in fields.items() if shape.is_tracked},

@@ -14,7 +14,7 @@ from msgspec import Struct, structs
 from msgspec.structs import astuple, force_setattr
 
 from paxos.errors import MisuseError
-from paxos.state_machine._classic.shapes import ClassicShape, CollectionShape, RecordShape, View
+from paxos.state_machine._classic.shapes import ClassicShape, TrackedCollection, TrackedStruct, View
 from paxos.state_machine._classic.undo import Journal
 from paxos.state_machine._types.annotations import kind_of
 from paxos.state_machine._types.versions import since_in
@@ -110,19 +110,19 @@ class _Splitter:
         machine, and not nested in one.
         """
         shape = shape.of(value)  # for a union, the member that this value belongs to
-        if isinstance(shape, CollectionShape) and (is_attribute or not shape.has_minimum):
+        if isinstance(shape, TrackedCollection) and (is_attribute or not shape.has_minimum):
             keys, values = shape.contents(value, self.view)
             end = max(len(values), 1)  # an empty collection has one part
             for start in range(0, end, ITEMS_PER_PART):
                 batch = slice(start, start + ITEMS_PER_PART)
                 yield from self._split_items(shape, keys[batch], values[batch])
-        elif isinstance(shape, RecordShape) and self._needs_split(shape, value):
+        elif isinstance(shape, TrackedStruct) and self._needs_split(shape, value):
             yield from self._split_struct(shape, value)
         else:
             yield shape.copy(value, self.view)
 
     def _split_items(
-        self, shape: CollectionShape, keys: list[Any], values: list[Any]
+        self, shape: TrackedCollection, keys: list[Any], values: list[Any]
     ) -> Iterator[Any]:
         """Yield these items of a dict or list as one part, or as several if they are too large."""
         item_shape = shape.inside  # None if the items are immutable
@@ -146,14 +146,14 @@ class _Splitter:
             else:
                 yield shape.build(keys[index : index + 1], [value], self.view)
 
-    def _small_records(self, shape: CollectionShape, keys: list[Any], values: list[Any]) -> Any:
+    def _small_records(self, shape: TrackedCollection, keys: list[Any], values: list[Any]) -> Any:
         """Return what `shape.build` would, for structs with flat dicts that fit into one part.
 
         It copies one field of all structs at a time, which is several times faster. Return None
         for any other items.
         """
         record = shape.inside
-        if not shape.is_dict or not isinstance(record, RecordShape) or not _is_flat(record):
+        if not shape.is_dict or not isinstance(record, TrackedStruct) or not _is_flat(record):
             return None
         if self._collection_fields(record).keys() != record.mutable.keys():
             return None
@@ -173,7 +173,7 @@ class _Splitter:
             copies[index] = record.copy(values[index], self.view)
         return dict(zip(keys, copies, strict=True))
 
-    def _split_struct(self, shape: RecordShape, value: Any) -> Iterator[Any]:
+    def _split_struct(self, shape: TrackedStruct, value: Any) -> Iterator[Any]:
         growing = self._collection_fields(shape)
         contents = shape.contents(value, self.view)
         rest = copy(value)
@@ -188,17 +188,17 @@ class _Splitter:
                 force_setattr(piece, name, part)
                 yield piece
 
-    def _collection_fields(self, shape: RecordShape) -> dict[str, CollectionShape]:
+    def _collection_fields(self, shape: TrackedStruct) -> dict[str, TrackedCollection]:
         """Return the dict and list fields of a struct, or nothing for any other value."""
         if not shape.is_struct:
             return {}
         return {
             name: field
             for name, field in shape.mutable.items()
-            if isinstance(field, CollectionShape) and field.since <= self.version
+            if isinstance(field, TrackedCollection) and field.since <= self.version
         }
 
-    def _needs_split(self, shape: RecordShape, value: Any) -> bool:
+    def _needs_split(self, shape: TrackedStruct, value: Any) -> bool:
         """Whether a struct is too large for one part, and can be split."""
         growing = self._collection_fields(shape)
         if not growing or shape.post_init is not None:
@@ -225,12 +225,12 @@ class _Splitter:
             if count > NESTED_ITEMS_PER_PART + 1:  # `_needs_split` adds 1 for the struct itself
                 break
             value_shape = shape.of(value)
-            if isinstance(value_shape, CollectionShape):
+            if isinstance(value_shape, TrackedCollection):
                 keys, items = value_shape.contents(value, self.view)
                 if len(items) > NESTED_ITEMS_PER_PART:  # keep this large copy for later calls
                     value_shape.save(value, (keys, items), self.view, self.journal)
                 count += self._weight(value_shape.inside, items)
-            elif isinstance(value_shape, RecordShape):
+            elif isinstance(value_shape, TrackedStruct):
                 for name, field in self._collection_fields(value_shape).items():
                     collection = value_shape.contents(value, self.view)[name]
                     count += self._weight(field, [collection])
@@ -284,10 +284,10 @@ class _Splitter:
         return size
 
 
-def _is_flat(record: RecordShape) -> bool:
+def _is_flat(record: TrackedStruct) -> bool:
     """Whether this is a struct whose only mutable fields are plain dicts of immutable values."""
     return record.is_struct and all(
-        type(field) is CollectionShape and field.is_dict and field.inside is None
+        type(field) is TrackedCollection and field.is_dict and field.inside is None
         for field in record.mutable.values()
     )
 

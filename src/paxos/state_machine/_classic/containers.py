@@ -16,10 +16,10 @@ from paxos.errors import MisuseError
 from paxos.state_machine._classic.undo import MISSING, Journal, Step
 
 if TYPE_CHECKING:
-    from paxos.state_machine._classic.shapes import CollectionShape
+    from paxos.state_machine._classic.shapes import TrackedCollection
 
 
-Place: TypeAlias = "SupportsIndex | slice[Any, Any, Any]"
+Subscript: TypeAlias = "SupportsIndex | slice[Any, Any, Any]"
 
 SPARE_KEYS: Final = 99
 """How many more removed keys than present ones a dict remembers. Rebuilding its list is slow."""
@@ -44,7 +44,7 @@ class Logged:
     __slots__ = ()
 
     _journal: Journal
-    _shape: CollectionShape
+    _shape: TrackedCollection
 
     def _log(self, undo: Step) -> None:
         if self._journal.is_open:
@@ -113,7 +113,7 @@ class StateDict[K, V](Logged, dict[K, V]):
         return _DICT(*items, **named)
 
     @classmethod
-    def holding(cls, items: dict[K, V], journal: Journal, shape: CollectionShape) -> Self:
+    def holding(cls, items: dict[K, V], journal: Journal, shape: TrackedCollection) -> Self:
         """Create a dict of the state."""
         held: Self = _new_dict(cls)
         _DICT.update(held, items)
@@ -337,7 +337,7 @@ class StateList[V](Logged, list[V]):
         return _LIST(*items)
 
     @classmethod
-    def holding(cls, items: list[V], journal: Journal, shape: CollectionShape) -> Self:
+    def holding(cls, items: list[V], journal: Journal, shape: TrackedCollection) -> Self:
         """Create a list of the state."""
         held: Self = _new_list(cls)
         _LIST.extend(held, items)
@@ -350,7 +350,7 @@ class StateList[V](Logged, list[V]):
         return list, (list(self),)  # a copy is a plain list
 
     @property
-    def shape(self) -> CollectionShape:
+    def shape(self) -> TrackedCollection:
         """The list's declared type."""
         return self._shape
 
@@ -386,7 +386,7 @@ class StateList[V](Logged, list[V]):
     def _swap(self, place: int, copy: V) -> None:
         self[place] = copy
 
-    def _checked(self, items: Iterable[V], place: Place) -> list[V]:
+    def _checked(self, items: Iterable[V], place: Subscript) -> list[V]:
         new = list(items)
         if self._shape.inside is None:
             if self._journal.is_bypassed:
@@ -410,18 +410,18 @@ class StateList[V](Logged, list[V]):
         self._journal.indexes.pop(id(self), None)
         self._log((_LIST.__setitem__, self, slice(None), _LIST.copy(self)))
 
-    def _slice_of(self, place: Place) -> slice[Any, Any, Any]:
+    def _slice_of(self, place: Subscript) -> slice[Any, Any, Any]:
         if isinstance(place, slice):
             return place
         index = range(len(self))[place]
         return slice(index, index + 1)
 
-    def __setitem__(self, place: Place, value: Any) -> None:
+    def __setitem__(self, place: Subscript, value: Any) -> None:
         values = value if isinstance(place, slice) else [value]
         new = self._checked(values, place)
         self._splice(self._slice_of(place), new)
 
-    def __delitem__(self, place: Place) -> None:
+    def __delitem__(self, place: Subscript) -> None:
         if isinstance(place, slice) and place.step is not None:
             self._log_all()
             super().__delitem__(place)
@@ -472,7 +472,7 @@ class NestedList[V](StateList[V]):
 
     __slots__ = ()
 
-    def __getitem__(self, place: Place) -> Any:
+    def __getitem__(self, place: Subscript) -> Any:
         value = _get_list_item(self, place)
         if self._journal.is_read_only:
             return value

@@ -8,14 +8,14 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from paxos.state_machine._classic.comparing import encoding_of
-from paxos.state_machine._classic.shapes import ClassicShape, RecordShape
-from paxos.state_machine._classic.undo import MISSING, Changes, Journal, State
+from paxos.state_machine._classic.shapes import ClassicShape, TrackedStruct
+from paxos.state_machine._classic.undo import MISSING, Journal, State, Tracker
 
 
-def watch_inactive_parts(changes: Changes, state: State) -> None:
+def watch_inactive_parts(tracker: Tracker, state: State) -> None:
     """Have each command reset what the active version lacks. Call this after each activation."""
-    inactive = InactiveParts(changes.attributes, state)
-    changes.journal.reset_inactive = inactive.reset if inactive.exist else None
+    inactive = InactiveParts(tracker.attributes, state)
+    tracker.journal.reset_inactive = inactive.reset if inactive.exist else None
 
 
 class InactiveParts:
@@ -44,7 +44,7 @@ class InactiveParts:
 
 
 def _reset_fields(
-    shape: RecordShape, record: Any, before: Sequence[Any], changed: set[int], journal: Journal
+    shape: TrackedStruct, record: Any, before: Sequence[Any], changed: set[int], journal: Journal
 ) -> None:
     for (name, field), old in zip(shape.fields.items(), before, strict=True):
         if field.since <= journal.version:

@@ -14,7 +14,7 @@ from msgspec import inspect
 
 from paxos.codec._decoders import type_info
 from paxos.errors import MisuseError
-from paxos.state_machine._classic.shapes import ClassicShape, CollectionShape, RecordShape
+from paxos.state_machine._classic.shapes import ClassicShape, TrackedCollection, TrackedStruct
 from paxos.state_machine._classic.undo import Journal
 from paxos.state_machine._types import encoded
 from paxos.state_machine._types.encoded import Record, Slot
@@ -28,7 +28,7 @@ def hold_parts(shape: ClassicShape, parts: list[bytes], strings: Strings, journa
 
     A dict is converted part by part, so that its plain values do not all exist at once.
     """
-    if type(shape) is not CollectionShape or not shape.is_dict:
+    if type(shape) is not TrackedCollection or not shape.is_dict:
         return shape.hold(decode_parts(shape, parts, strings), journal)
     held = shape.hold({}, journal)
     for part in _decoded_parts(shape, parts, strings):
@@ -44,7 +44,7 @@ def decode_parts(shape: ClassicShape, parts: list[bytes], strings: Strings) -> A
     Where the type allows it, this decodes one part at a time, so that other threads can run.
     It removes them from the list as it goes, so that the state is not in memory twice.
     """
-    if isinstance(shape, CollectionShape):
+    if isinstance(shape, TrackedCollection):
         value = _decode_dict(shape, parts, strings) if shape.is_dict else _decode_list(shape, parts)
         shape.check_length(value)
         return value
@@ -52,7 +52,7 @@ def decode_parts(shape: ClassicShape, parts: list[bytes], strings: Strings) -> A
         return shape.codec.decode(parts[0])
     declared = type_info(shape.codec.annotation)
     actual_type = encoded.type_of(parts[0], declared)  # all parts have the same type
-    if isinstance(shape, RecordShape) and isinstance(actual_type, Record) and shape.may_be_split:
+    if isinstance(shape, TrackedStruct) and isinstance(actual_type, Record) and shape.may_be_split:
         return _decode_struct(shape, actual_type, parts, strings)
     return shape.codec.decode(join_parts(declared, parts))
 
@@ -86,14 +86,14 @@ def join_parts(declared: inspect.Type | None, parts: list[bytes]) -> bytes:
     return encoded.map_of(entries)
 
 
-def _decode_list(shape: CollectionShape, parts: list[bytes]) -> list[Any]:
+def _decode_list(shape: TrackedCollection, parts: list[bytes]) -> list[Any]:
     items: list[Any] = []
     for part in _drain(parts):
         items.extend(shape.codec.decode(part))
     return items
 
 
-def _decode_dict(shape: CollectionShape, parts: list[bytes], strings: Strings) -> dict[Any, Any]:
+def _decode_dict(shape: TrackedCollection, parts: list[bytes], strings: Strings) -> dict[Any, Any]:
     entries: dict[Any, Any] = {}
     for part in _decoded_parts(shape, parts, strings):
         entries.update(part)
@@ -101,7 +101,7 @@ def _decode_dict(shape: CollectionShape, parts: list[bytes], strings: Strings) -
 
 
 def _decoded_parts(
-    shape: CollectionShape, parts: list[bytes], strings: Strings
+    shape: TrackedCollection, parts: list[bytes], strings: Strings
 ) -> Iterator[dict[Any, Any]]:
     for run in _runs(parts):
         if len(run) == 1:
@@ -115,10 +115,12 @@ def _decoded_parts(
             yield {key: decode_parts(shape.inside, pieces, strings)}
 
 
-def _intern_keys(shape: CollectionShape, part: dict[Any, Any], strings: Strings) -> dict[Any, Any]:
+def _intern_keys(
+    shape: TrackedCollection, part: dict[Any, Any], strings: Strings
+) -> dict[Any, Any]:
     """Deduplicate the strings in tuple keys. Otherwise, a restored index doubles in size."""
     inside = shape.inside
-    if isinstance(inside, CollectionShape) and inside.is_dict:
+    if isinstance(inside, TrackedCollection) and inside.is_dict:
         part = {key: _intern_keys(inside, value, strings) for key, value in part.items()}
     if not isinstance(next(iter(part), None), tuple):
         return part
@@ -154,7 +156,9 @@ def _only_key(part: bytes) -> bytes | None:
     return None
 
 
-def _decode_struct(shape: RecordShape, record: Record, parts: list[bytes], strings: Strings) -> Any:
+def _decode_struct(
+    shape: TrackedStruct, record: Record, parts: list[bytes], strings: Strings
+) -> Any:
     """Decode a struct with its dicts and lists left empty, and then fill them."""
     encoded_fields, split_fields = _take_apart(record, parts)
     fields = encoded.fields_by_slot(record)
@@ -163,7 +167,7 @@ def _decode_struct(shape: RecordShape, record: Record, parts: list[bytes], strin
         field = fields.get(slot)
         if field is None:  # the code that wrote the snapshot had a field that this code lacks
             encoded_fields[slot] = join_parts(declared=None, parts=pieces)
-        elif isinstance(shape.fields[field.name], CollectionShape):
+        elif isinstance(shape.fields[field.name], TrackedCollection):
             collections[field.name] = decode_parts(shape.fields[field.name], pieces, strings)
             is_map = encoded.is_map(encoded_fields[slot])
             encoded_fields[slot] = encoded.map_of([]) if is_map else encoded.array_of([])

@@ -19,7 +19,7 @@ from paxos.state_machine._classic.classes import ClassicClass, classic_of
 from paxos.state_machine._classic.inactive import watch_inactive_parts
 from paxos.state_machine._classic.joining import Strings, hold_parts, join_parts
 from paxos.state_machine._classic.shapes import ClassicShape
-from paxos.state_machine._classic.undo import changes_of
+from paxos.state_machine._classic.undo import tracker_of
 from paxos.state_machine._declarations.positions import by_position
 from paxos.state_machine._types.versions import loses
 
@@ -31,13 +31,13 @@ _ADVICE: Final = (
 
 def start_tracking(machine: Any) -> None:
     """Give containers with undo to an instance of a class that runs once, if it has none yet."""
-    changes = changes_of(machine)
-    if changes.is_tracking:
+    tracker = tracker_of(machine)
+    if tracker.is_tracking:
         return
-    changes.track(classic_of(type(machine)).attributes)
-    changes.adopt_attributes(machine.__dict__)
-    if changes.journal.incidents is not None:
-        watch_inactive_parts(changes, machine.__dict__)
+    tracker.track(classic_of(type(machine)).attributes)
+    tracker.adopt_attributes(machine.__dict__)
+    if tracker.journal.incidents is not None:
+        watch_inactive_parts(tracker, machine.__dict__)
 
 
 class ClassicBacking:
@@ -67,19 +67,19 @@ class ClassicBacking:
             for name, shape in self._classic.attributes.items()
             if shape.since <= version  # older code must yield the same chunks
         ]
-        journal = changes_of(machine).journal
+        journal = tracker_of(machine).journal
         return encode_lazily(attributes, version, journal, stays=machine.snapshot_is_stable)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Load the attributes that the chunks have."""
         values: dict[str, Any] = {}
-        changes = changes_of(self._machine)
+        tracker = tracker_of(self._machine)
         strings: Strings = {}
         for shape, parts in self._parts(chunks):
-            values[shape.name] = hold_parts(shape, parts, strings, changes.journal)
+            values[shape.name] = hold_parts(shape, parts, strings, tracker.journal)
         for name, value in values.items():
             setattr(self._machine, name, value)
-        changes.accept(vars(self._machine))
+        tracker.accept(vars(self._machine))
 
     def check_nothing_lost(self, chunks: Iterable[bytes]) -> None:
         """Raise `MisuseError` if the chunks have data that the restored state lacks."""

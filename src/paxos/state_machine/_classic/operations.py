@@ -13,7 +13,7 @@ from paxos.codec._decision import UNREADABLE
 from paxos.state_machine._classic.atomic import undone_on_error
 from paxos.state_machine._classic.comparing import has_changed
 from paxos.state_machine._classic.heaps import HeapGuard, uses_heapq
-from paxos.state_machine._classic.undo import Changes, Journal, changes_of
+from paxos.state_machine._classic.undo import Journal, Tracker, tracker_of
 from paxos.state_machine._declarations.methods import (
     AnyMethod,
     Methods,
@@ -62,20 +62,20 @@ class ClassicMethod:
     def run(self, machine: Machine, arguments: Struct) -> bytes:
         """Call the method and return its encoded result. Add its name to any exception."""
         state: Any = machine.__dict__
-        changes: Changes = state[Changes.KEY]
+        tracker: Tracker = state[Tracker.KEY]
         try:
-            if machine.active_version < self._validates_first_since or changes.always_undoes:
-                journal = changes.journal
+            if machine.active_version < self._validates_first_since or tracker.always_undoes:
+                journal = tracker.journal
                 if journal.is_open:  # a nested call is part of the outer one
                     return self._answer(machine, arguments, journal)
                 if not self._is_command:
-                    query_arguments = (machine, arguments, changes)
-                    return changes.run_and_undo(state, self._answer_query, query_arguments)
-                return changes.run(state, self._answer, (machine, arguments, journal))
+                    query_arguments = (machine, arguments, tracker)
+                    return tracker.run_and_undo(state, self._answer_query, query_arguments)
+                return tracker.run(state, self._answer, (machine, arguments, journal))
             # The method validates first, so neither its changes nor its result need checks.
             if self._is_command:
                 values = (machine, *astuple(arguments))
-                return _encode(changes.run_without_undo(state, self._function, values))
+                return _encode(tracker.run_without_undo(state, self._function, values))
             return _encode(self._function(machine, *astuple(arguments)))
         except BaseException as error:
             error.add_note(f"in {self._kind} {self.name}")
@@ -84,7 +84,7 @@ class ClassicMethod:
     def run_directly(self, machine: Machine, /, *args: Any, **kwargs: Any) -> Any:
         """Run a command as a node does, but with arguments and a result that are not encoded."""
         call = partial(self._guarded or self._guard(machine), machine, *args, **kwargs)
-        return by_position(changes_of(machine).run, vars(machine), call)
+        return by_position(tracker_of(machine).run, vars(machine), call)
 
     def _answer(self, machine: Machine, arguments: Struct, journal: Journal) -> bytes:
         try:
@@ -98,15 +98,15 @@ class ClassicMethod:
         return journal.encode(self._result, answer, machine.active_version)
 
     def _warn_of_kept_changes(self, machine: Machine) -> None:
-        changes = changes_of(machine)
-        journal = changes.journal
+        tracker = tracker_of(machine)
+        journal = tracker.journal
         if journal.incidents is None or self.name in journal.incidents.not_atomic:
             return
-        if changes.has_changed_storage() or has_changed(machine.__dict__, changes.settled, journal):
+        if tracker.has_changed_storage() or has_changed(machine.__dict__, tracker.settled, journal):
             journal.incidents.record_kept_changes(self.name)
 
-    def _answer_query(self, machine: Machine, arguments: Struct, changes: Changes) -> bytes:
-        journal = changes.journal
+    def _answer_query(self, machine: Machine, arguments: Struct, tracker: Tracker) -> bytes:
+        journal = tracker.journal
         journal.is_read_only = self._traits.is_read_only
         try:
             answer = self._invoke(arguments, machine)
@@ -129,7 +129,7 @@ class ClassicMethod:
 
     def _run_with_heaps(self, machine: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Call a method that uses `heapq`, and have its lists checked when it is settled."""
-        journal = changes_of(machine).journal
+        journal = tracker_of(machine).journal
         journal.heaps = HeapGuard(machine.__dict__, journal)
         with journal.heaps.watching():
             return self._body(machine, *args, **kwargs)
@@ -140,11 +140,11 @@ def undoing_errors[R](function: Callable[..., R]) -> Callable[..., R]:
 
     @wraps(function)
     def run(machine: Machine, /, *args: Any, **kwargs: Any) -> R:
-        changes = changes_of(machine)
-        if changes.journal.version == NEWEST:  # a query has called it, and keeps no change anyway
+        tracker = tracker_of(machine)
+        if tracker.journal.version == NEWEST:  # a query has called it, and keeps no change anyway
             return function(machine, *args, **kwargs)
-        in_memory = undone_on_error(machine.__dict__, (args, kwargs), changes.journal)
-        with changes.storage_savepoint(), in_memory:
+        in_memory = undone_on_error(machine.__dict__, (args, kwargs), tracker.journal)
+        with tracker.storage_savepoint(), in_memory:
             return function(machine, *args, **kwargs)
 
     return run

@@ -65,7 +65,7 @@ class ClassicShape(Struct, frozen=True, kw_only=True):
     @property
     def is_read_with_parent(self) -> bool:
         """Whether a command can mutate the value without calling a dict or list method."""
-        return self.is_mutable and not isinstance(self, CollectionShape)
+        return self.is_mutable and not isinstance(self, TrackedCollection)
 
     @property
     def is_tracked(self) -> bool:
@@ -127,7 +127,7 @@ class ClassicShape(Struct, frozen=True, kw_only=True):
         return value
 
 
-class UnionShape(ClassicShape, frozen=True, kw_only=True):
+class TrackedUnion(ClassicShape, frozen=True, kw_only=True):
     """A union with mutable members."""
 
     members: Mapping[type, ClassicShape]
@@ -153,7 +153,7 @@ class UnionShape(ClassicShape, frozen=True, kw_only=True):
         return self.of(value).copy(value, view)
 
 
-class TupleShape(ClassicShape, frozen=True, kw_only=True):
+class TrackedTuple(ClassicShape, frozen=True, kw_only=True):
     """A tuple or named tuple with mutable items."""
 
     make: Callable[[Iterable[Any]], Any]
@@ -174,7 +174,7 @@ class TupleShape(ClassicShape, frozen=True, kw_only=True):
         return self.make(shape.copy(item, view) for item, shape in pairs)
 
 
-class CollectionShape(ClassicShape, frozen=True, kw_only=True):
+class TrackedCollection(ClassicShape, frozen=True, kw_only=True):
     """A dict or list. Its codec ignores the limits on its length, because parts are short."""
 
     is_dict: bool
@@ -280,7 +280,7 @@ class CollectionShape(ClassicShape, frozen=True, kw_only=True):
         return self.build(*self.contents(value, view), view)
 
 
-class RecordShape(ClassicShape, frozen=True, kw_only=True):
+class TrackedStruct(ClassicShape, frozen=True, kw_only=True):
     """A struct or dataclass that is mutable, or has mutable fields. Its class is never modified."""
 
     fields: Mapping[str, ClassicShape]
@@ -302,7 +302,7 @@ class RecordShape(ClassicShape, frozen=True, kw_only=True):
     def may_be_split(self) -> bool:
         """Whether this is a struct that stays valid if its dicts and lists are emptied."""
         for field in self.fields.values():
-            if isinstance(field, CollectionShape) and field.has_minimum:
+            if isinstance(field, TrackedCollection) and field.has_minimum:
                 return False
         return self.is_struct and self.post_init is None
 

@@ -28,7 +28,7 @@ from paxos.state_machine._types.versions import NEWEST
 if TYPE_CHECKING:
     from paxos.state_machine._classic.containers import StateDict
     from paxos.state_machine._classic.heaps import HeapGuard
-    from paxos.state_machine._classic.shapes import ClassicShape, RecordShape, View
+    from paxos.state_machine._classic.shapes import ClassicShape, TrackedStruct, View
     from paxos.state_machine._types.versions import VersionedCodec
 
 
@@ -38,7 +38,7 @@ State: TypeAlias = dict[str, Any]
 Step: TypeAlias = tuple[Callable[..., object], *tuple[Any, ...]]
 """A deferred call: a function, the object that it changes or checks, and more arguments."""
 
-SavedRecord: TypeAlias = tuple["RecordShape", Any, Sequence[Any], State | None]
+SavedRecord: TypeAlias = tuple["TrackedStruct", Any, Sequence[Any], State | None]
 """A record's shape, the record, and its fields and `__dict__` before the command."""
 
 MISSING: Final = object()
@@ -220,7 +220,7 @@ class Journal:
         self.heaps = None
 
 
-class Changes(Bookkeeping):
+class Tracker(Bookkeeping):
     """Runs the commands and queries of one machine as transactions.
 
     `state` is `vars(machine)`. A class that runs once tracks no attribute, unless it replays calls.
@@ -517,10 +517,10 @@ class Changes(Bookkeeping):
             raise _cannot_undo(misfit) from misfit
 
 
-def changes_of(machine: object) -> Changes:
+def tracker_of(machine: object) -> Tracker:
     """Return the object that tracks and undoes the changes to a typed machine's attributes."""
-    changes: Changes = machine.__dict__[Changes.KEY]
-    return changes
+    tracker: Tracker = machine.__dict__[Tracker.KEY]
+    return tracker
 
 
 def _cannot_undo(error: BaseException) -> MachineError:

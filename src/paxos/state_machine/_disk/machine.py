@@ -10,13 +10,13 @@ from typing import Self
 from paxos._history.running_rules import is_in_replica
 from paxos.errors import MisuseError
 from paxos.state_machine._classes.application import StateMachine, TypedStateMachine
-from paxos.state_machine._classic.undo import Changes, State
+from paxos.state_machine._classic.undo import State, Tracker
 from paxos.state_machine._database.storage import Place, Storage
 from paxos.state_machine._declarations.effects import effects_of
 from paxos.state_machine._disk.receipts import Receipts
 
 
-class _StoredChanges(Changes):
+class _StorageTracker(Tracker):
     """Extends the transaction of each command and query to the storage."""
 
     __slots__ = ("new_storage", "receipts")
@@ -84,17 +84,17 @@ class DiskStateMachine(TypedStateMachine):
         """Give the machine a temporary storage."""
         machine = super().__new__(cls)
         state = vars(machine)
-        state[Changes.KEY].accept({})
-        changes = _StoredChanges(cls._attributes)
+        state[Tracker.KEY].accept({})
+        tracker = _StorageTracker(cls._attributes)
         # `follow_log` decides later, unless a user's wrapper hides this machine from it.
-        changes.journal.has_revised_rules = not is_in_replica()
-        if changes.journal.has_revised_rules:
+        tracker.journal.has_revised_rules = not is_in_replica()
+        if tracker.journal.has_revised_rules:
             machine.active_version = cls.version  # as in a new cluster
-        state[Changes.KEY] = changes
-        changes.new_storage = cls._new_storage
-        changes.receipts = Receipts(cls._new_storage(None), effects_of(machine).recorded)
-        changes.receipts.storage.attach(machine)
-        changes.accept(state)
+        state[Tracker.KEY] = tracker
+        tracker.new_storage = cls._new_storage
+        tracker.receipts = Receipts(cls._new_storage(None), effects_of(machine).recorded)
+        tracker.receipts.storage.attach(machine)
+        tracker.accept(state)
         return machine
 
     @classmethod
@@ -108,10 +108,10 @@ class DiskStateMachine(TypedStateMachine):
 
     def apply(self, command: bytes) -> bytes:
         """Run an encoded call of a `@command`, unless the storage already contains it."""
-        changes: _StoredChanges = self.__dict__[Changes.KEY]
-        receipts = changes.receipts
+        tracker: _StorageTracker = self.__dict__[Tracker.KEY]
+        receipts = tracker.receipts
         # A nested call is part of the outer one, and of its receipt.
-        if changes.journal.is_open or receipts.has_records:
+        if tracker.journal.is_open or receipts.has_records:
             return super().apply(command)
         receipts.prepare(self.active_version)
         return receipts.apply(command, super().apply)
@@ -134,12 +134,12 @@ class DiskStateMachine(TypedStateMachine):
 
 def receipts_of(machine: DiskStateMachine) -> Receipts:
     """Return the storage of a machine, with its receipts."""
-    changes: _StoredChanges = machine.__dict__[Changes.KEY]
-    return changes.receipts
+    tracker: _StorageTracker = machine.__dict__[Tracker.KEY]
+    return tracker.receipts
 
 
 def set_place(machine: DiskStateMachine, place: Place) -> None:
     """Tell a new machine where its storage is."""
-    changes: _StoredChanges = vars(machine)[Changes.KEY]
-    changes.receipts.storage = changes.new_storage(place)
-    changes.receipts.storage.attach(machine)
+    tracker: _StorageTracker = vars(machine)[Tracker.KEY]
+    tracker.receipts.storage = tracker.new_storage(place)
+    tracker.receipts.storage.attach(machine)

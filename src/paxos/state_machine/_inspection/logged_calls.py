@@ -11,8 +11,8 @@ from paxos.state_machine._classes.application import (
     MachineMethod,
     StateMachine,
     TypedStateMachine,
-    changes_of,
     command_table_of,
+    tracker_of,
     traits_of,
 )
 from paxos.state_machine._classes.mode import why_not_classic
@@ -141,7 +141,7 @@ def why_slow(machine: StateMachine, call: bytes) -> str:
         return ""
     if traits_of(method).is_read_only or BACKING in vars(typed):
         return ""
-    if not any(shape.is_tracked for shape in changes_of(typed).attributes.values()):
+    if not any(shape.is_tracked for shape in tracker_of(typed).attributes.values()):
         return ""
     return (
         "It saves each record that it reads for undo. If it changes nothing, mark it with "

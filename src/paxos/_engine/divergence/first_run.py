@@ -56,7 +56,7 @@ class Code(Struct, frozen=True, omit_defaults=True):
     """Its `release_schema`, if its commands run once."""
 
 
-class RecordOwner(NamedTuple):
+class FirstRunOwner(NamedTuple):
     """The node that a record belongs to, and the name of its state machine."""
 
     incarnation: str
@@ -66,7 +66,7 @@ class RecordOwner(NamedTuple):
 class Header(Struct, frozen=True):
     """Describes the process that last wrote the file."""
 
-    owner: RecordOwner
+    owner: FirstRunOwner
     code: Code | None
     version: int = VERSION
 
@@ -86,7 +86,7 @@ class Page(Struct, omit_defaults=True):
     """The state at the last clean stop, if it was too large for `state`."""
 
 
-class RunRecord(NamedTuple):
+class FirstRun(NamedTuple):
     """The contents of the file, or an addition to them."""
 
     code: Code | None
@@ -95,9 +95,9 @@ class RunRecord(NamedTuple):
     page: Page
 
 
-def handles_in(record: RunRecord) -> tuple[str, ...]:
+def handles_in(first_run: FirstRun) -> tuple[str, ...]:
     """Return the names and stored names of the last class's `Timers` and `Outbox`, if known."""
-    code = record.code or Code({}, {})
+    code = first_run.code or Code({}, {})
     stored = decode_schema(code.schema).handles if code.schema else None
     return (*(stored or ()), *(code.effects or ()))
 
@@ -129,13 +129,13 @@ def encode_page(page: Page) -> bytes:
     return _frame(_encode(page), highest_slot)
 
 
-def decode_record(data: bytes, owner: RecordOwner) -> RunRecord:
+def decode_first_run(data: bytes, owner: FirstRunOwner) -> FirstRun:
     """Return what can be read. The file of another node or format counts as empty."""
     frames = _frames_in(data)
     header = _read_header(frames, owner)
     merged = Page()
     if header is None:
-        return RunRecord(None, merged)
+        return FirstRun(None, merged)
     with suppress(*UNREADABLE):
         for _, body in frames:
             page = _pages.decode(body)
@@ -146,7 +146,7 @@ def decode_record(data: bytes, owner: RecordOwner) -> RunRecord:
             merged.stop_state = page.stop_state or merged.stop_state
             merged.state = page.state or merged.state
             merged.difference = page.difference
-    return RunRecord(header.code, merged)
+    return FirstRun(header.code, merged)
 
 
 def compacted(data: bytes, header: Header, snapshot_below: int) -> bytes:
@@ -158,7 +158,7 @@ def compacted(data: bytes, header: Header, snapshot_below: int) -> bytes:
     return b"".join(kept)
 
 
-def _read_header(frames: Iterator[tuple[int, bytes]], owner: RecordOwner) -> Header | None:
+def _read_header(frames: Iterator[tuple[int, bytes]], owner: FirstRunOwner) -> Header | None:
     _, body = next(frames, (0, b""))
     try:
         header = _headers.decode(body)
