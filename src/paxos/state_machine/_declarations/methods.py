@@ -32,6 +32,8 @@ from paxos.state_machine._types.schemas import (
 )
 from paxos.state_machine._types.versions import NEWEST
 
+type _ResultDecoder[R] = msgspec.msgpack.Decoder[R] | Codec[R]
+
 
 @dataclass(frozen=True, init=False)
 class Call[R]:
@@ -42,7 +44,7 @@ class Call[R]:
     """Either "command" or "query"."""
 
     payload: bytes
-    answers: msgspec.msgpack.Decoder[R] | Codec[R] = field(compare=False)
+    answers: _ResultDecoder[R] = field(compare=False)
     _method: Any = field(default=None, compare=False, repr=False)
 
     def __init__(
@@ -50,7 +52,7 @@ class Call[R]:
         name: str,
         kind: str,
         payload: bytes,
-        answers: msgspec.msgpack.Decoder[R] | Codec[R],
+        answers: _ResultDecoder[R],
         _method: Any = None,
     ) -> None:
         # The generated constructor of a frozen class is slower, and each request needs one.
