@@ -17,7 +17,7 @@ from zoneinfo import ZoneInfo
 
 import attrs
 import pytest
-from msgspec import Meta, Struct, defstruct, structs
+from msgspec import Meta, Struct, defstruct, msgpack, structs
 from pydantic import BaseModel, JsonValue, SecretStr, create_model
 
 from paxos import MisuseError
@@ -260,3 +260,22 @@ def test_a_value_that_an_encoding_can_lose_is_kept_or_refused(seed):
             except MisuseError, places.RefusedError:
                 continue
             assert contents(found.read(data)) == contents(value), (place, annotation)
+
+
+@pytest.mark.parametrize("place", PLACES)
+def test_a_string_that_an_enum_of_its_union_would_take_is_kept_or_refused(place):
+    found = place(Color | str)
+    assert found.read(found.write("c")) == "c"
+    with pytest.raises(MisuseError):
+        found.write("a")
+
+
+@pytest.mark.parametrize("place", [place for place in PLACES if place is not places.State])
+def test_a_time_whose_offset_would_be_rounded_is_refused(place):
+    with pytest.raises(MisuseError, match="a different time"):
+        place(time).write(time(1, tzinfo=timezone(timedelta(seconds=30))))
+
+
+def test_a_value_without_its_label_is_told_the_labels():
+    with pytest.raises(MisuseError, match="only key is one of Path, str"):
+        places.ObjectValue(Path | str).coder.decode(msgpack.encode("/a"))

@@ -21,13 +21,7 @@ from paxos.state_machine._errors import shown
 from paxos.state_machine._types.codecs import INVALID, codec_for
 from paxos.state_machine._types.composites import composite_of
 from paxos.state_machine._types.contents import SCALARS
-from paxos.state_machine._types.descriptions import (
-    ContainerType,
-    ScalarType,
-    TupleType,
-    Type,
-    UnionType,
-)
+from paxos.state_machine._types.descriptions import ContainerType, ScalarType, TupleType, Type
 from paxos.state_machine._types.encoded import map_of
 from paxos.state_machine._types.equality import fields_of
 from paxos.state_machine._types.models import encode_any
@@ -74,7 +68,8 @@ class Parameters:
         )
         """Whether msgspec encodes and decodes all arguments by itself."""
 
-        self._scalar_results = _scalars_of(self.result.type)
+        # In a union that msgspec refuses, another member may take a scalar, as an enum does.
+        self._scalar_results = _scalars_of(self.result.type) if self.result.is_native else []
         self.newest = newest_in(self._all.type)
         """The newest version that a `Since` in the parameters names."""
 
@@ -190,8 +185,6 @@ def _is_verbatim(declared: Type) -> bool:
 
 def _scalars_of(declared: Type) -> list[type]:
     """Return the classes whose values all fit a type, and so need no check."""
-    if isinstance(declared, UnionType) and declared.labels:
-        return []
     members = [it for it in declared.members if isinstance(it, ScalarType) and not it.constraints]
     return [member.cls for member in members if member.cls in SCALARS]
 

@@ -180,7 +180,7 @@ class Reader:
     def _labeled(self, declared: UnionType, data: bytes) -> Any:
         if data == _NIL and any(member.cls is NoneType for member in declared.members):
             return None
-        entries = dict(encoded.entries_of(data))
+        entries = dict(encoded.entries_of(data)) if data and encoded.is_map(data) else {}
         for member, label in declared.labels.items():
             if entries.keys() == {label}:
                 return self._reads[member](entries[label])

@@ -4,7 +4,7 @@ Each step handles one field of all items, so that its loop runs in C.
 """
 
 from collections.abc import Callable, Container, Iterable
-from datetime import UTC
+from datetime import UTC, time
 from itertools import chain
 from operator import attrgetter, itemgetter, methodcaller
 from typing import Any, Final
@@ -35,7 +35,7 @@ def is_datetime(declared: Type) -> bool:
 
 
 class Screen:
-    """Looks at some parts of a type. A datetime passes only if it is naive or in UTC."""
+    """Looks at some parts of a type. A datetime or a time passes only if it is naive or in UTC."""
 
     def __init__(self, root: Type, relevant: Container[Type]) -> None:
         self._root = root
@@ -117,7 +117,8 @@ def _are_instances(declared: Type, values: list[Any]) -> bool:
 def _are_scalars(declared: ScalarType, values: list[Any]) -> bool:
     classes = set(map(type, values))
     if classes == {declared.cls}:
-        return not is_datetime(declared) or _WITHOUT_OFFSET.issuperset(map(_zone_of, values))
+        has_zone = is_datetime(declared) or declared.cls is time
+        return not has_zone or _WITHOUT_OFFSET.issuperset(map(_zone_of, values))
     are_numbers = declared.cls is float and classes <= {int, float}
     return are_numbers and all(map(float(_MAX_WHOLE_FLOAT).__ge__, map(abs, values)))
 
