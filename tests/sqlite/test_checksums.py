@@ -142,6 +142,21 @@ def test_a_column_that_is_not_stored_is_not_compared(mixed):
     assert mixed.rows("select x from computed") == [(1,)]
 
 
+def test_a_stored_generated_column_is_compared_when_it_is_written(mixed):
+    mixed.run("create table new(x, kept as (round(x)) stored)")
+    with pytest.raises(MismatchError, match="it writes other values"):
+        mixed.run("insert into new values (1)")
+
+
+@pytest.mark.parametrize("sql", ["update new set x = 1", "delete from new"])
+def test_a_generated_column_that_a_copy_has_computed_again_is_no_mismatch(pair, sql):
+    pair.migrate("create table new(x, kept as (json_array(x)) stored)")
+    pair.run("insert into new values (json('[1]'))")
+    pair.follower.guard.execute("update new set x = x")  # like a snapshot, it has only the text
+    assert pair.rows("select kept from new") != pair.leader.rows("select kept from new")
+    pair.run(sql)
+
+
 def test_the_layout_of_a_full_text_index_is_not_compared(pair):
     pair.migrate("create virtual table notes using fts5(text)")
     pair.follower.guard.execute("insert into notes(notes, rank) values ('pgsz', 64)")

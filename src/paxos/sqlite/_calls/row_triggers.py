@@ -29,7 +29,7 @@ _VALUES_PER_CALL: Final = 100
 _SELECT_TRIGGERS: Final = "select name from sqlite_temp_master where name glob '_paxos rows *'"
 
 _SELECT_STORED_COLUMNS: Final = (
-    "select name from pragma_table_xinfo(?, 'main') where hidden != 2 order by cid"
+    "select name, hidden from pragma_table_xinfo(?, 'main') where hidden != 2 order by cid"
 )
 
 _encode: Final = msgpack.Encoder().encode
@@ -81,9 +81,9 @@ class RowTriggers:
             self._connection.execute(f"drop trigger temp.{quoted(name)}")
 
     def _definitions_for(self, table: str) -> Iterator[str]:
-        columns = [name for (name,) in self._connection.execute(_SELECT_STORED_COLUMNS, [table])]
+        columns = self._connection.execute(_SELECT_STORED_COLUMNS, [table]).fetchall()
         if rowid := rowid_of(self._connection, table):
-            columns.insert(0, rowid)
+            columns.insert(0, (rowid, False))
         for event, rows in _ROWS_OF.items():
             name = quoted(f"{_PREFIX}{event} {table}")
             body = " ".join(call for row in rows for call in _calls_for(table, row, columns))
@@ -91,16 +91,19 @@ class RowTriggers:
             yield f"create temp trigger {name} after {event} on {target} begin {body} end"
 
 
-def _calls_for(table: str, row: str, columns: list[str]) -> Iterator[str]:
+def _calls_for(table: str, row: str, columns: list[tuple[str, int]]) -> Iterator[str]:
     """Yield the statements that pass on the "old" or the "new" row."""
     for number, part in enumerate(batched(columns, _VALUES_PER_CALL, strict=False)):
         tag = crc32(table.encode(), number)
-        values = ", ".join(_with_text_as_blob(f"{row}.{quoted(column)}") for column in part)
+        values = ", ".join(_value_of(row, name, is_generated) for name, is_generated in part)
         yield f"select {_FUNCTIONS[row]}({tag}, {values});"
 
 
-def _with_text_as_blob(value: str) -> str:
-    """`sqlite3` cannot pass on text that is not valid UTF-8."""
+def _value_of(row: str, column: str, is_generated: int) -> str:
+    """Text becomes a blob, because `sqlite3` cannot pass on text that is not valid UTF-8."""
+    if is_generated and row == "old":
+        return "null"  # a node that has loaded a snapshot has computed it again
+    value = f"{row}.{quoted(column)}"
     return f"case typeof({value}) when 'text' then cast({value} as blob) else {value} end"
 
 
