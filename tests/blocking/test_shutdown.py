@@ -82,3 +82,24 @@ def test_a_thread_that_fails_at_startup_raises_in_the_caller() -> None:
     with pytest.raises(OSError, match="no file descriptors"):
         thread.start()
     thread.close()
+
+
+def test_an_interrupt_in_an_unawaited_call_does_not_hold_back_the_next(monkeypatch) -> None:
+    def interrupted(_callback) -> None:
+        monkeypatch.undo()
+        raise KeyboardInterrupt
+
+    async def release() -> None:
+        released.set()
+
+    released = threading.Event()
+    thread = LoopThread()
+    thread.start()
+    try:
+        monkeypatch.setattr(thread, "_post", interrupted)
+        with pytest.raises(KeyboardInterrupt):
+            thread.soon(asyncio.sleep(0))
+        thread.soon(release())
+        assert released.wait(5)
+    finally:
+        thread.close()

@@ -163,7 +163,12 @@ class LoopThread:
         """Run a coroutine without waiting for it, unless the thread has ended."""
         call = ThreadCall(coroutine, None)
         self._calls[call] = None  # first, so that an exiting thread finds it
-        if self._is_ending or self.is_forked or not self._post_unawaited(call):
+        try:
+            is_posted = not (self._is_ending or self.is_forked) and self._post_unawaited(call)
+        except BaseException:
+            self._post(self._begin_unawaited)  # later calls may rely on the wake-up of this one
+            raise
+        if not is_posted:
             self._end(call, FORKED if self.is_forked else CLOSED)
 
     def _post_unawaited(self, call: ThreadCall[Any]) -> bool:
