@@ -9,6 +9,7 @@ from typing import Any, NoReturn, Self, cast, override
 from weakref import ref
 
 from paxos._history.sqlite.guard import ClassicGuard
+from paxos._history.sqlite.parameters import with_fixed_forms
 from paxos.sqlite._calls.call import DatabaseCall, RowFactory
 from paxos.sqlite._calls.database import Database
 from paxos.sqlite._calls.functions import Routine
@@ -16,7 +17,6 @@ from paxos.sqlite._calls.rowids import MAX_ROWID, MAX_ROWID_REFUSED
 from paxos.sqlite._disk.owned_connection import READER, Role
 from paxos.sqlite._language.rules import ATOMIC_SAVEPOINT
 from paxos.sqlite._language.sql import special_verb, statements_in
-from paxos.sqlite._steps.adapters import with_fixed_forms
 
 
 class _Cursor(sqlite3.Cursor):

@@ -17,9 +17,7 @@ from paxos.state_machine._declarations.running import RUNNING
 from paxos.state_machine._disk.machine import DiskStateMachine, receipts_of
 lazy from paxos.sqlite._node.late_objects import with_late_objects
 
-_UPGRADE: Final = (
-    "Its data still opens. To upgrade one node at a time, first deploy only that edit with 0.12.0"
-)
+_UPGRADE: Final = "To upgrade one node at a time, first deploy only that edit with 0.12.0"
 
 _NO_READER: Final = "a command or query cannot open a reader: use self.db"
 
@@ -69,13 +67,14 @@ class SQLiteStateMachine(DiskStateMachine):
         if cls.runs_on_every_node:
             raise MisuseError(
                 f"{name} sets `runs_on_every_node = True`, but an SQLiteStateMachine runs on the "
-                f"leader only: set it to False. {_UPGRADE}"
+                f"leader only: set it to False. Its data still opens. {_UPGRADE}"
             )
         for method in ("apply", "query", "snapshot", "restore"):
             if getattr(cls, method) is not getattr(SQLiteStateMachine, method):
                 raise MisuseError(
                     f"{name} overrides `{method}`, but an SQLiteStateMachine runs on the leader "
-                    f"only, and encodes its own calls and state: remove or rename it. {_UPGRADE}"
+                    "only: remove or rename it. If it wrote any data, follow the changelog's "
+                    f"upgrade steps, or that data may be lost. {_UPGRADE}"
                 )
 
     def __with_objects__(self) -> StateMachine:
