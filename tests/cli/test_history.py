@@ -8,6 +8,7 @@ import os
 import re
 import shlex
 import socket
+from argparse import Namespace
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -18,8 +19,9 @@ import pytest
 from docs.pages import ROOT
 from paxos.cli import main
 from paxos.cli._history import command as history_command
+from paxos.cli._history.pages import Pages
 from paxos.objects import connect, with_objects
-from paxos.runtime import LogClient, serve_log, write_cluster_file
+from paxos.runtime import LogClient, UnreachableError, serve_log, write_cluster_file
 from paxos.runtime._data_dir import create
 from paxos.runtime._recovery import recover
 from paxos.sqlite import SQLiteStateMachine
@@ -328,6 +330,33 @@ async def test_a_record_in_many_parts_is_whole_from_its_last_slot(shell):
         await cluster.call(Shop.fill.call(60, 50_000))
         (call,) = await shell.calls("orders 59")
         assert await shell.calls(f"orders 59 --from-slot {call['slot']}") == [call]
+
+
+@with_threads
+async def test_an_outage_during_the_search_for_earlier_parts_skips_nothing(shell):
+    class Interrupted(Pages):
+        is_due = True
+
+        async def between(self, slot, end):
+            async for page in super().between(slot, end):
+                yield page
+                if self.is_due and page.end < end and any(map(has_part, page.slots)):
+                    self.is_due = False
+                    raise UnreachableError("no node answers")
+
+    def has_part(slot):
+        return any(len(each) > 10_000 for each in slot.commands)
+
+    async with shell.serving() as cluster, LogClient(shell.log.cluster) as client:
+        await cluster.call(Shop.fill.call(60, 50_000))
+        (call,) = await shell.calls("orders 59")
+        options = Namespace(path=["orders", "59"], from_slot=call["slot"], json=True, all=False)
+        options.commands = options.since = options.until = None
+        printer = history_command._Printer(Interrupted(client, shell.log.cluster, 5), options, 0)
+        with pytest.raises(UnreachableError):
+            await printer.print_until(call["slot"] + 1)
+        await printer.print_until(call["slot"] + 1)
+        assert printer.has_printed
 
 
 @with_threads

@@ -29,13 +29,19 @@ _MAX_MEMBERS: Final = 3
 
 def for_log(text: str, error: BaseException) -> str:
     """Remove the messages of an error's causes from a text about that error."""
-    for cause in causes_of(error)[1:]:
-        text = text.replace(words(cause), without_message(cause))
+    outlines = {words(cause): _outline_of(cause) for cause in causes_of(error)[1:]}
+    for message in sorted(outlines, key=len, reverse=True):  # a longer one may quote a shorter one
+        text = text.replace(message, outlines[message])
     return text
 
 
 def without_message(error: BaseException) -> str:
     """Like `words`, but without anything that can be a value."""
+    return for_log(_outline_of(error), error)
+
+
+def _outline_of(error: BaseException) -> str:
+    """The result may still quote the messages of the causes."""
     name = type(error).__name__
     detail = _detail_of(error)
     notes = filter(_OWN_NOTE.fullmatch, notes_of(error))
@@ -45,7 +51,7 @@ def without_message(error: BaseException) -> str:
 def _detail_of(error: BaseException) -> str:
     is_about_types = isinstance(error, ValidationError) and str(error).startswith(_ABOUT_TYPES)
     if is_about_types or isinstance(error, _ABOUT_THE_NODE):
-        return for_log(str(error), error)
+        return str(error)
     if isinstance(error, OSError) and isinstance(error.errno, int):
         return errno.errorcode.get(error.errno, "")
     return str(getattr(error, "sqlite_errorname", ""))
@@ -60,7 +66,7 @@ def stand_in(error: BaseException, depth: int = 0) -> BaseException:
     names = {"__module__": cls.__module__, "__qualname__": cls.__qualname__}
     may_descend = depth < _MAX_DEPTH
     base: type[BaseException] = BaseException
-    arguments: tuple[object, ...] = (_detail_of(error),)
+    arguments: tuple[object, ...] = (for_log(_detail_of(error), error),)
     if isinstance(error, BaseExceptionGroup) and may_descend:
         members = [stand_in(member, depth + 1) for member in error.exceptions[:_MAX_MEMBERS]]
         base = BaseExceptionGroup

@@ -9,7 +9,7 @@ from msgspec import msgpack
 
 from paxos._engine.leadership.labels import Labels
 from paxos._engine.reports.history_pages import slots_of
-from paxos.cli._history.calls import CallReader
+from paxos.cli._history.calls import CallReader, EarlierPartsError
 from paxos.log.entries import Commands
 from paxos.objects import with_objects
 from paxos.objects._machine.machine import Objects
@@ -22,6 +22,7 @@ from paxos.state_machine._calls.sessions import (
     CloseSession,
     NameCaller,
     OpenSession,
+    RecordPart,
     SessionID,
     Sessions,
     Stamp,
@@ -112,6 +113,18 @@ def test_a_record_on_another_base_is_left_out():
     node = Node()
     node.apply(record(0, None, 0, "first"), record(1, None, 1, "void"), record(2, 0, 2, "last"))
     assert node.texts() == ['["value"] = "first"', '["value"] = "last"']
+
+
+def test_the_last_part_of_a_void_record_needs_its_first_for_the_next_index():
+    node = Node()
+    node.apply(RecordPart(StepID(1, "A", 0), 1, 2, b"last"), put(0, 1))
+    with pytest.raises(EarlierPartsError):
+        node.calls()
+
+
+@pytest.mark.parametrize("host", [f"{ANN.name} on web-2", f"{ANN.name}\u2002on\u2002web-2"])
+def test_a_host_cannot_pass_for_a_proven_name(host):
+    assert str(CallerName("", host, 311)) == f"{host!r} (pid 311)"
 
 
 def test_the_second_run_of_a_call_is_left_out():

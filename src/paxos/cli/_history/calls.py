@@ -111,8 +111,8 @@ class CallReader:
         self, part: RecordPart, applied: Applied | None, outline: Outline
     ) -> Iterator[LoggedCall | None]:
         data = self._join(part)
-        is_wanted = part.index == part.count - 1 and (applied is None or applied.steps)
-        if is_wanted and not self.has_seen_record:
+        # Even the steps of a void record have numbers.
+        if part.index == part.count - 1 and not self.has_seen_record:
             raise EarlierPartsError
         if data is None:
             return

@@ -158,12 +158,13 @@ class _Printer:
         distance = FIRST_LOOK_BACK
         while True:
             start = max(first_kept, self.slot - distance)
-            self._reader = CallReader(self._options.path)
+            reader = CallReader(self._options.path)
             async for page in self._pages.between(start, self.slot):
                 for slot in page.slots:
                     if slot.slot < self.slot:
-                        self._reader.skip(slot)
-            if self._reader.has_seen_record:
+                        reader.skip(slot)
+            if reader.has_seen_record:
+                self._reader = reader  # only now, because an outage may interrupt the search
                 return
             if start == first_kept:
                 break

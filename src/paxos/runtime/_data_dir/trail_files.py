@@ -31,6 +31,9 @@ FILE_BYTES: Final = 1 << 20
 MAX_UNSAVED: Final = 8192
 """How many blocks wait in memory, during a replay or while the disk refuses them."""
 
+_MIN_BLOCK_BYTES: Final = 4 * FILE_BYTES // MAX_UNSAVED
+"""A reader seals tiny blocks. Each counts as this much, so that they are saved in time."""
+
 _NAME: Final = re.compile(r"trail-([0-9]{20})-([0-9]{20})")
 _UNFINISHED: Final = "trail.new"
 _CRC_BYTES: Final = 4
@@ -64,13 +67,13 @@ class TrailFiles:
         if block.end <= self._replayed_below:
             return
         self._unsaved.append(block)
-        self._added_bytes += len(block.data)
+        self._added_bytes += max(len(block.data), _MIN_BLOCK_BYTES)
         if self._added_bytes >= FILE_BYTES and self.on_full is not None:
             self._added_bytes = 0
             self.on_full()
 
     def save(self, first_kept: int) -> None:
-        """Write the blocks, and delete the files before this slot. A failure is only logged."""
+        """Write the blocks, and drop all that is before this slot. A failure is only logged."""
         if not self._unsaved:
             return
         try:
@@ -78,9 +81,13 @@ class TrailFiles:
             with Directory(self._disk, self._path) as directory:
                 while self._files and self._files[0].stop <= first_kept:
                     directory.discard(_name_of(self._files.pop(0)))
-                for blocks in _in_files(self._unsaved.copy()):
-                    self._write(directory, blocks)
+                try:
+                    for blocks in _in_files(self._unsaved.copy()):
+                        self._write(directory, blocks)
+                finally:
+                    directory.discard(_UNFINISHED)  # it may have taken the disk's last space
         except StorageError as error:
+            self._drop_unsaved_below(first_kept)
             if not self._has_warned:
                 log.warning("cannot save what entries have done, for `paxos history`: %s", error)
             self._has_warned = True
@@ -94,8 +101,14 @@ class TrailFiles:
         file.close()
         directory.rename(_UNFINISHED, _name_of(slots))
         directory.sync()
+        # A replay may cut its blocks elsewhere, so that this file includes earlier ones.
+        while self._files and self._files[-1].start >= slots.start:
+            directory.discard(_name_of(self._files.pop()))
         self._files.append(slots)
-        while self._unsaved and self._unsaved[0].end <= slots.stop:
+        self._drop_unsaved_below(slots.stop)
+
+    def _drop_unsaved_below(self, slot: int) -> None:
+        while self._unsaved and self._unsaved[0].end <= slot:
             self._unsaved.popleft()
 
     def block_of(self, slot: int) -> SealedBlock | None:

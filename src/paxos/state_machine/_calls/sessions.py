@@ -108,7 +108,9 @@ class CallerName(NamedTuple):
     """What the client says of itself. Otherwise, its address and 0."""
 
     def __str__(self) -> str:
-        process = f"{self.host} (pid {self.pid})" if self.pid else self.host
+        # Otherwise, the host "ann on web-2" would pass for a proven name.
+        host = self.host if re.fullmatch(r"[A-Za-z0-9_.:%-]*", self.host) else repr(self.host)
+        process = f"{host} (pid {self.pid})" if self.pid else host
         return " on ".join(filter(None, (self.name, process))) or "an unknown caller"
 
 
