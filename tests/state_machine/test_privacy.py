@@ -1,11 +1,13 @@
 """What is left of an exception in a node's log."""
 
+from itertools import pairwise
+
 from paxos.state_machine._errors import MachineError, words
 from paxos.state_machine._privacy import for_log, without_message
 
 
 def chained(*errors):
-    for error, cause in zip(errors, errors[1:], strict=False):
+    for error, cause in pairwise(errors):
         error.__cause__ = cause
     return errors[0]
 
