@@ -6,7 +6,7 @@ from collections import Counter, deque
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
-from enum import IntEnum
+from enum import Flag, IntEnum
 from typing import Annotated, Literal, NamedTuple, NotRequired, TypedDict
 from uuid import UUID
 
@@ -39,6 +39,12 @@ class Order:
 class Seat:
     row: int
     letter: str
+
+
+@dataclass
+class Ticket:
+    title: str
+    priority: int = 3
 
 
 @dataclass
@@ -80,6 +86,11 @@ class Size(IntEnum):
     LARGE = 2
 
 
+class Right(Flag):
+    READ = 1
+    WRITE = 2
+
+
 class Options(TypedDict):
     color: str
     depth: NotRequired[int]
@@ -114,6 +125,8 @@ class Everything(TypedStateMachine):
     top: Folder = Folder({}, [])
     options: Options = {"color": "red"}  # noqa: RUF012 - an initial value
     size: Size = Size.SMALL
+    rights: Right = Right.READ
+    tickets: dict[int, Ticket]
     choice: Seat | Line | None = None
     due: datetime | None = None
     fixed: frozendict[str, int] = frozendict()
@@ -238,6 +251,7 @@ CORRECTIONS = [
     ("top folders 0 files new", "3", "top.folders[0].files['new'] = 3"),
     ("options depth", "2", "options['depth'] = 2"),
     ("size", "2", "size = Size.LARGE"),
+    ("rights", "3", "rights = Right.READ | Right.WRITE"),
     ("choice Line price", "3", "choice = Line(3)"),
     ("choice", '{"Seat": {"row": 1, "letter": "a"}}', "choice = Seat(1, 'a')"),
     ("due", "2030-03-01T00:30:00+01:00", "due = datetime.fromisoformat('2030-03-01T00:30+01')"),
@@ -301,6 +315,12 @@ def test_the_old_and_the_new_value_are_reported(leader):
     assert correct(leader, "orders 1 count", "2") == calls.Edited("orders[1].count", "1", "2")
     assert correct(leader, "counts z", "1") == calls.Edited('counts["z"]', None, "1")
     assert correct(leader, "orders 1 tags 0") == calls.Edited("orders[1].tags[0]", '"a"', None)
+
+
+def test_an_omitted_field_is_stored_with_its_default(leader):
+    """Otherwise, an edit of the default would change the record."""
+    correct(leader, "tickets 1", '{"title": "a"}')
+    assert show(leader, "tickets 1") == {"title": "a", "priority": 3}
 
 
 def test_a_dry_run_reports_the_same_and_changes_nothing(leader):

@@ -7,6 +7,7 @@ So frozen records can be corrected too, and so can a value that the class cannot
 
 import re
 from collections.abc import Callable
+from dataclasses import is_dataclass
 from functools import partial
 from operator import delitem, getitem, setitem
 from typing import Any, Final, NamedTuple
@@ -24,7 +25,7 @@ from paxos.state_machine._operator.calls import HAS_DATABASE, Edit, Edited
 from paxos.state_machine._operator.finding import Found, Link, find, require, top_of
 from paxos.state_machine._operator.listing import count_items, text_of
 from paxos.state_machine._operator.outline import SetForm, first_index, json_text
-from paxos.state_machine._operator.validators import has_validators, run_validators
+from paxos.state_machine._operator.validators import has_validators, records_in, run_validators
 from paxos.state_machine._tree.nodes import NIL, Node, is_smaller, join
 
 MAX_SHOWN_BYTES: Final = 16 << 10
@@ -184,9 +185,14 @@ def _with_edit(trail: list[tuple[Found, Link]], data: Node | None) -> Node | Non
 def _decoded(shape: Shape, enclosing: Found, data: bytes, target: Found) -> Any:
     try:
         run_validators(shape, data, enclosing.node)
-        return shape.decode(data)
+        value = shape.decode(data)
     except Exception as error:  # from any `__post_init__`
         raise CommandError(f"the class refuses this {target.text}: {words(error):.600}") from error
+    for record, fields in records_in(shape, value):
+        # msgspec leaves the default of an omitted field in the class, and then does not store it.
+        if is_dataclass(record) and hasattr(record, "__dict__"):
+            vars(record).update(fields)
+    return value
 
 
 def _shown(target: Found, node: Node | None) -> str | None:

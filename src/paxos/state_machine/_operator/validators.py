@@ -1,6 +1,7 @@
 """Runs the validators of Pydantic models and attrs classes, which reading the state skips."""
 
-from collections.abc import Collection, Mapping
+from collections import deque
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 from paxos.state_machine._evaluation.records import CompositeShape
@@ -23,20 +24,27 @@ def run_validators(shape: Shape, data: bytes, old: Node | None) -> None:
         raise error
 
 
-def _first_error(shape: Shape, data: bytes) -> Exception | None:
+def records_in(shape: Shape, outermost: object) -> Iterator[tuple[Any, dict[str, Any]]]:
+    """Yield each record in a decoded value, with its fields."""
     records = {each.kind: each for each in shape.reachable() if isinstance(each, CompositeShape)}
+    values: list[Any] = [outermost]
+    for value in values:  # grows during the loop
+        kind: Any = value.__class__
+        if issubclass(kind, Mapping):
+            values += [*value.keys(), *value.values()]
+        elif kind in records:
+            fields = {field.name: item for field, item in records[kind].values_of(value)}
+            yield value, fields
+            values += fields.values()
+        elif issubclass(kind, list | tuple | deque | set | frozenset):  # a `Flag` contains itself
+            values += value
+
+
+def _first_error(shape: Shape, data: bytes) -> Exception | None:
     try:
-        values: list[Any] = [shape.decode(data)]  # a copy, which validators may change
-        for value in values:  # grows during the loop
-            kind: Any = value.__class__
-            if issubclass(kind, Mapping):
-                values += [*value.keys(), *value.values()]
-            elif kind in records:
-                fields = {field.name: item for field, item in records[kind].values_of(value)}
-                _validate(value, fields)
-                values += fields.values()
-            elif issubclass(kind, Collection) and not issubclass(kind, str | bytes | bytearray):
-                values += value
+        copy = shape.decode(data)  # validators may change it
+        for record, fields in records_in(shape, copy):
+            _validate(record, fields)
     except Exception as error:  # noqa: BLE001 - a validator may raise anything
         return error
     return None
