@@ -4,6 +4,8 @@ import json
 import signal
 import sys
 from collections import Counter, deque
+from ipaddress import IPv4Address
+from pathlib import Path
 
 import pydantic
 import pytest
@@ -11,7 +13,7 @@ import pytest
 from deploy.test_manual import set_up_access
 from paxos import MisuseError
 from paxos.cli import main
-from paxos.cli._client.call import _print_result
+from paxos.cli._client.call import _as_encoded, _print_result
 from paxos.cli._cluster.call_words import _parse, _parse_call
 from paxos.cli._shell.output import Output
 from paxos.state_machine import TypedStateMachine, command
@@ -143,6 +145,24 @@ class Order(pydantic.BaseModel):
 def test_ordinary_types_are_parsed_and_printed_as_json(text, annotation, value, capsys):
     assert repr(_parse("value", text, annotation)) == repr(value)
     _print_result(value, Output())
+    assert capsys.readouterr().out.strip() == text
+
+
+@pytest.mark.parametrize(
+    ("text", "annotation"),
+    [
+        ('{"/a":"192.0.2.1"}', dict[Path, IPv4Address]),
+        ('{"Order":{"item":"tea"}}', Order | dict[str, int]),
+    ],
+)
+def test_a_result_is_printed_in_the_form_of_an_argument(text, annotation, capsys):
+    class Mirror(TypedStateMachine):
+        @command
+        def echo(self, value: annotation) -> annotation:
+            return value
+
+    call = _parse_call(Mirror.echo, [text])
+    _print_result(_as_encoded(_parse("value", text, annotation), call), Output())
     assert capsys.readouterr().out.strip() == text
 
 
