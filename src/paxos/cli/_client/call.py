@@ -3,7 +3,7 @@
 import argparse
 import sys
 from collections.abc import Sequence
-from contextlib import redirect_stdout
+from contextlib import redirect_stdout, suppress
 from typing import Any
 
 import msgspec
@@ -23,7 +23,9 @@ from paxos.state_machine._classes.application import (
     TypedStateMachine,
 )
 from paxos.state_machine._errors import CommandError, notes_of
+from paxos.state_machine._types.codecs import INVALID, Codec
 from paxos.state_machine._types.models import to_encodable
+from paxos.state_machine._types.writing import needs_writer
 
 
 def call_method(options: argparse.Namespace, out: Output) -> Answer:
@@ -45,7 +47,7 @@ def call_method(options: argparse.Namespace, out: Output) -> Answer:
         error_class = type(error).__name__
         text = ". ".join([f"{error_class}: {error}", *notes_of(error)])
         return FAILED, {"error": text, "error_class": error_class}
-    return _print_result(result, out)
+    return _print_result(_as_encoded(result, call), out)
 
 
 def _list_methods(methods: Sequence[AnyMethod], out: Output) -> Answer:
@@ -73,6 +75,15 @@ async def _send(
         if call.kind == "command":
             return await client.call(call, timeout=time_for_request(deadline))
         return await client.ask(call, stale=options.stale, timeout=time_for_request(deadline))
+
+
+def _as_encoded(result: object, call: Call[Any]) -> object:
+    """Give paths, addresses and the members of unions the form that they have as arguments."""
+    codec = call.answers
+    if isinstance(codec, Codec) and any(map(needs_writer, codec.type.reachable)):
+        with suppress(*INVALID):  # as for a dict whose keys are records
+            return msgspec.msgpack.decode(codec.dump(result))
+    return result
 
 
 def _print_result(result: object, out: Output) -> Answer:
