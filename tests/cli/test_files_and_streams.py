@@ -46,6 +46,7 @@ COMMANDS = {
     "call": "count --with {root}/own.py:KeyValues --cluster {root}/log.toml",
     "state": "--cluster {root}/Shop.toml",
     "sql": "select+1 --cluster {root}/Tables.toml",
+    "history": "--cluster {root}/log.toml",
     "timers": "--cluster {root}/log.toml",
     "transfer": "A --cluster {root}/log.toml",
     "objects": "--cluster {root}/log.toml",

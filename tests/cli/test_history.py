@@ -159,10 +159,13 @@ async def test_a_path_shows_only_the_calls_that_changed_it(shell, others):
 async def test_json_has_each_field(shell):
     async with shell.serving() as cluster:
         await cluster.call(Shop.place.call(7))
+        before = shell.server.replica.applied_below
         await cluster.call(Shop.cancel.call(7))
+        slots = range(before, shell.server.replica.applied_below)
         (call,) = await shell.calls("--command cancel --since 1m")
+        assert call["slot"] in slots  # the node also logs entries of its own
         assert call == {
-            "slot": shell.server.replica.applied_below - 1,
+            "slot": call["slot"],
             "index": call["index"],
             "time": call["time"],
             "command": "cancel",

@@ -63,6 +63,8 @@ CALLS: dict[str, rpc.LogCall] = {
     "identify": rpc.Identify(0, "00000000000000ab"),
     "ask for metrics": rpc.AskForMetrics(5),
     "recall": rpc.Recall(5, 7),
+    "introduce": rpc.Introduce(5, "web-2", 311),
+    "ask for history": rpc.AskForHistory(5, 7, 100),
     "echo": rpc.Echo(5, b"padding"),
     "ask for findings": rpc.AskForFindings(5),
     "ask for trust": rpc.AskForTrust(5, 1000),
@@ -79,6 +81,7 @@ REPLIES: dict[str, rpc.LogReply | Refused] = {
     "applied below": rpc.AppliedBelow(2, 30),
     "identified": rpc.Identified(0, NodeInfo("00000000000000ab", "1.0", "Ledger")),
     "metrics": rpc.MetricsReport(5, METRICS),
+    "history part": rpc.HistoryPart(5, 4, 99, b"page"),
     "recalled": rpc.Recalled(5, rpc.Position(9, b"current!"), b"earlier!"),
     "answered at": rpc.AnsweredAt(
         5, Outcome(None, 3, Verdict.ANSWERED), rpc.Position(9, b"current!")

@@ -120,7 +120,7 @@ def test_the_fixture_has_one_of_each_kind() -> None:
 
 def test_a_format_level_has_one_version_of_the_objects() -> None:
     """The leader activates it without asking the members. So raise a level that is released."""
-    assert (NEWEST_LEVEL, Objects.version) == (2, 9)
+    assert (NEWEST_LEVEL, Objects.version) == (2, 10)
 
 
 @pytest.mark.parametrize("name", FROZEN)

@@ -8,7 +8,7 @@ import importlib
 import warnings
 from collections import ChainMap, Counter, OrderedDict, defaultdict, deque
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import UTC, datetime  # noqa: F401 - the operations use it
 from typing import Any
 from uuid import UUID
 from zoneinfo import ZoneInfo

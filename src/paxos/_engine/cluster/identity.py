@@ -277,8 +277,11 @@ class FirstEntry:
         commands += map(encode_request, first_mode(replica))
         if objects:
             commands += self._preface.commands(replica, partial(knows, version_of(objects, 1)))
-        if self._upgrade is not None:
-            commands += self._upgrade.take_commands(now)
+        switch = [] if self._upgrade is None else self._upgrade.take_commands(now)
+        commands += switch
+        newest, _ = parts_of(replica.machine.version)
+        if switch and 0 < objects < newest:  # the switch implies that all members have it
+            commands.append(encode_request(ActivateVersion(version_of(newest, 1), 0)))
         version = first_version(replica, self._connected.values())
         if version > 1:  # last, because a migration may read the time
             commands.append(encode_request(ActivateVersion(version, 0)))
