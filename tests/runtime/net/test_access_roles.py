@@ -37,6 +37,8 @@ from paxos.runtime import (
 )
 from paxos.runtime._sockets import protocol
 from paxos.state_machine._calls.sessions import ActivateVersion, ClientRequest, encode_request
+from paxos.state_machine._fenced_calls import fence_call
+from paxos.state_machine._operator import calls
 from paxos.state_machine._types.versions import version_of
 from runtime.access_kit import Issued, Secured, accepts_tokens, has_revoked, make_leader
 from runtime.event_loop import connection, on_real_sockets, until
@@ -48,6 +50,12 @@ PATIENT = 120.0
 TEA = Ledger.add.call("tea")
 COUNT = Ledger.count.call("tea")
 WRITE = encode_request(ClientRequest(None, 0, 0, TEA.payload))
+CORRECT = calls.encode_call(calls.DELETE, calls.Edit(["stock", "tea"]))
+CORRECTIONS = [
+    encode_request(ClientRequest(None, 0, 0, command))
+    for command in (CORRECT, fence_call([], CORRECT))
+]
+LOOK = calls.encode_call(calls.READ, calls.ReadPage([]))
 OUTDATED = (("Z", "", "127.0.0.1:1"),)
 """Members that the cluster never had, so that a permitted change is declined."""
 
@@ -71,11 +79,14 @@ REQUESTS: list[tuple[rpc.LogCall, set[str], type]] = [
     (rpc.Echo(1, b""), READERS, rpc.Echoed),
     (rpc.AskForFindings(1), READERS, rpc.FindingsReport),
     (rpc.AskForTrust(1, 0), READERS, rpc.TrustReport),
+    (rpc.Introduce(1, "web", 1), READERS, rpc.Done),
     (rpc.Submit(1, WRITE), WRITERS, rpc.Answered),
     (rpc.Submit(1, WRITE, PATIENT, is_urgent=True), WRITERS, rpc.Answered),
     (rpc.Submit(1, encode_request(ActivateVersion(2, 0))), WRITERS, rpc.Declined),
     (rpc.AskToActivate(1, version_of(3, 1)), READERS, rpc.Declined),
     (rpc.AskToActivate(1, 1), WRITERS, rpc.Answered),
+    (rpc.Ask(1, LOOK, stale=True), ADMINS, rpc.Answered),
+    *((rpc.Submit(1, request), ADMINS, rpc.Answered) for request in CORRECTIONS),
     (rpc.AskToAcknowledge(1), ADMINS, rpc.Answered),
     (rpc.AskToCompare(1), WRITERS, rpc.Done),
     (rpc.AskToActivate(1, 2), ADMINS, rpc.Declined),
@@ -83,6 +94,7 @@ REQUESTS: list[tuple[rpc.LogCall, set[str], type]] = [
     (rpc.AskForMembers(1, OUTDATED, OUTDATED), ADMINS, rpc.Declined),
     (rpc.AskForMembers(1, OUTDATED, OUTDATED, force=True), ADMINS, rpc.Declined),
     (rpc.AskForTransfer(1, "Z"), ADMINS, rpc.Declined),
+    (rpc.AskForHistory(1, 0, 0), ADMINS, rpc.HistoryPart),
     (rpc.AskForSnapshot(1, 7, 0, 0), ADMINS, rpc.SnapshotPart),
 ]
 
