@@ -171,6 +171,13 @@ async def test_a_write_reports_its_own_rows(shell):
             assert json.loads(await shell.run(f'sql --json --write "{sql}"'))["changed"] == count
 
 
+@with_threads
+async def test_dropping_a_table_is_not_reported_as_no_change(shell):
+    async with shell.serving(Tables):
+        out = await shell.run("sql --write --dry-run 'drop table orders'")
+        assert out.startswith("The schema would change\n")
+
+
 @pytest.mark.long
 @with_threads
 async def test_a_large_result_is_complete(shell):

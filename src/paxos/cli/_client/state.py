@@ -219,10 +219,12 @@ def _write(options: argparse.Namespace, statement: calls.Statement, out: Output)
     if not written.has_all_rows:
         out.print("(more rows are not shown)")
     verb = "would change" if options.dry_run else "changed"
-    out.print(f"{plural(written.changed, 'row')} {verb}")
+    subject = "The schema" if written.changes_schema else plural(written.changed, "row")
+    out.print(f"{subject} {verb}")
     _mention_dry_run(options, out)
     return OK, {
         "changed": written.changed,
+        "changes_schema": written.changes_schema,
         "rows": [json.loads(row) for row in written.rows],
         "has_all_rows": written.has_all_rows,
         "dry_run": options.dry_run,

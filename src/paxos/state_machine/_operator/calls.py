@@ -94,6 +94,8 @@ class Selected(Struct):
 
     has_all_rows: bool
     changed: int = 0
+    changes_schema: bool = False
+    """SQLite counts no rows for that, even if it drops a full table."""
 
 
 def encode_call(name: str, arguments: ReadPage | Edit | Statement) -> bytes:

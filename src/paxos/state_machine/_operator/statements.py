@@ -35,6 +35,7 @@ def write(machine: Any, sql: str) -> bytes:
     """Return the encoded `Selected` of a statement that may write."""
     database = _database_of(machine)
     with _as_rejection():
+        schema_before = _schema_of(database)
         total_before = database._total_changes
         cursor = database.execute(sql)
         selected = _first_rows(_lines_of(cursor), MAX_RETURNED_BYTES)
@@ -42,7 +43,12 @@ def write(machine: Any, sql: str) -> bytes:
             pass
         if database._total_changes != total_before:  # `rowcount` misses a write after WITH
             (selected.changed,) = database.execute("select changes()").fetchone()
+        selected.changes_schema = _schema_of(database) != schema_before
     return msgpack.encode(selected)
+
+
+def _schema_of(database: Any) -> set[Any]:
+    return set(database.execute("select sql from sqlite_master"))
 
 
 def _database_of(machine: Any) -> Any:
