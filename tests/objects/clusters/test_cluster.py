@@ -78,7 +78,7 @@ async def test_the_explicit_constructor_accepts_types_that_checkers_cannot_infer
     assert repr(notes) == "<dict[str, int | None] 'notes'>"
     with pytest.raises(MisuseError, match=r"as in Dict\[...\]\(cluster, 'notes'\)"):
         await Dict(cluster, "notes").size()
-    with pytest.raises(MisuseError, match="make complex a "):
+    with pytest.raises(MisuseError, match="complex has no schema: use a dataclass"):
         cluster.set[complex]("numbers")
 
 

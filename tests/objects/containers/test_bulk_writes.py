@@ -132,7 +132,8 @@ def test_a_client_uses_the_quick_commands_after_the_switch_of_formats(monkeypatc
         cluster.counter("first").add()
         names = commands_of_bulk_work(cluster, monkeypatch)
     assert names[0] == "transact_plain"
-    assert [name for name in names if "finish" in name] == ["finish_many"]
+    assert names.count("finish_many") == 1
+    assert names.count("finish") <= 1  # an idle client sends the first at once
 
 
 @pytest.fixture

@@ -268,8 +268,10 @@ class FirstEntry:
 
     def _commands(self, origin: Origin, replica: Replica[Any], now: float) -> tuple[bytes, ...]:
         """Return the commands that record the origin, with the objects that all nodes support."""
+        switch = [] if self._upgrade is None else self._upgrade.take_commands(now)
+        own_version = replica.machine.version if switch else newest_objects(replica)
         objects = _MAX_OBJECTS_VERSION
-        for version in (newest_objects(replica), *self._connected.values()):
+        for version in (own_version, *self._connected.values()):
             supported, _ = parts_of(version)
             objects = min(objects, supported)
         packed = BOOTSTRAP + objects * MAX_POSITION + origin.position
@@ -277,11 +279,7 @@ class FirstEntry:
         commands += map(encode_request, first_mode(replica))
         if objects:
             commands += self._preface.commands(replica, partial(knows, version_of(objects, 1)))
-        switch = [] if self._upgrade is None else self._upgrade.take_commands(now)
         commands += switch
-        newest, _ = parts_of(replica.machine.version)
-        if switch and 0 < objects < newest:  # the switch implies that all members have it
-            commands.append(encode_request(ActivateVersion(version_of(newest, 1), 0)))
         version = first_version(replica, self._connected.values())
         if version > 1:  # last, because a migration may read the time
             commands.append(encode_request(ActivateVersion(version, 0)))

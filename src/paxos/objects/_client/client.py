@@ -40,7 +40,7 @@ from paxos.objects._node.combined import MARK, EmptyMachine, MachineWithObjects
 from paxos.objects._values.past_reads import PastReads
 from paxos.objects._waiting.waits import Waits
 from paxos.objects._waiting.watch import ChangePoller
-from paxos.runtime._client.client_driver import has_switched_formats
+from paxos.runtime._client.client_driver import node_level
 from paxos.runtime._client.inquiries import ONE_TRY_TIMEOUT
 from paxos.runtime._client.log_client import POLL_TIMEOUT, LogClient, watch_query
 from paxos.runtime._config.cluster_file import Cluster
@@ -53,7 +53,6 @@ from paxos.runtime._errors import (
 from paxos.state_machine._calls.sessions import RequestError
 from paxos.state_machine._classes.application import Call, TypedStateMachine
 from paxos.state_machine._errors import UnknownCommandError
-from paxos.state_machine._levels import LEVEL_1, LEVEL_2
 from paxos.state_machine._types.versions import version_of
 lazy from paxos.state_machine._once.reading import read_machine
 
@@ -595,8 +594,9 @@ class ObjectClient:
         This retries while a member may run without objects, as during a rolling deploy. At the
         timeout, it raises `RefusedError`, which names such members.
         """
-        level = LEVEL_2 if has_switched_formats(self.client) else LEVEL_1
-        version = usable_version(version_of(objects=Objects.version, own=1), level)
+        version = usable_version(
+            version_of(objects=Objects.version, own=1), node_level(self.client)
+        )
         deadline = min(deadline, deadline_after(self.timeout))
         while True:
             sent_at = now()

@@ -619,6 +619,11 @@ def answer_timeout(client: object, seconds: float) -> float:
     return for_round_trip(seconds, client._round_trip())
 
 
+def node_level(client: object) -> int:
+    """Return the highest format level of the node to which this client last connected."""
+    return client._pin.node.level if isinstance(client, ClientDriver) else LEVEL_2
+
+
 def has_switched_formats(client: object) -> bool:
     """Whether the log had format level 2 when this client last connected to a node."""
     return isinstance(client, ClientDriver) and client._pin.node.active_level >= LEVEL_2
