@@ -64,10 +64,7 @@ def random_calls(objects: Any, rng: random.Random) -> Iterator[Any]:
             timed.append(calls.hit_moving.call("m", "dict", key, objects.now, 9, [number], 1000))
             timed.append(calls.end_delays_early.call(queue, "queue", 1))
         if objects.active_version >= 10:
-            reads = {name: ("dict", {key: None}), queue: ("queue", {})}
-            writes = [(name, key, value), (queue, None, value), (name, b"0", value)]
-            timed.append(calls.transact_plain.call(reads, writes))
-            timed += [calls.finish_many.call(lease, [number, *objects._taken_by(lease)])] * 2
+            timed += bulk_writes(objects, (name, key, value), queue, lease, number)
         if objects.active_version >= 7:
             timed += [calls.record_time.call(objects.unix_time // 2), calls.reset_time.call()] * 2
         yield rng.choice(
@@ -88,6 +85,14 @@ def random_calls(objects: Any, rng: random.Random) -> Iterator[Any]:
                 *[calls.tick.call(objects.now, rng.choice([100, 2000]))] * 2,
             ]
         )
+
+
+def bulk_writes(objects, write, queue, lease, number):
+    name, key, value = write
+    reads = {name: ("dict", {key: None}), queue: ("queue", {})}
+    writes = [write, (queue, None, value), (name, b"0", value)]
+    finish = type(objects).finish_many.call(lease, [number, *objects._taken_by(lease)])
+    return [type(objects).transact_plain.call(reads, writes), finish, finish]
 
 
 def calls_of_version_4(objects: Any, rng: random.Random) -> list[Any]:

@@ -12,7 +12,7 @@ from paxos._engine.cluster.identity import (
     new_origin,
     why_not_grow,
 )
-from paxos._engine.events import PeerConnected
+from paxos._engine.events import PeerAnnounced, PeerConnected
 from paxos._wire.rpc import Answered, AskToActivate
 from paxos.log.entries import Commands, NoOp
 from paxos.log.messages import AcceptedIn, AcceptIn
@@ -24,6 +24,7 @@ from paxos.state_machine._calls.sessions import (
     Origin,
     encode_request,
 )
+from paxos.state_machine._levels import NEWEST_LEVEL
 from paxos.state_machine._types.versions import BOOTSTRAP, parts_of, version_of
 from support.ledger import Ledger
 
@@ -33,6 +34,12 @@ WITH_OBJECTS = with_objects(Ledger)
 
 def new_cluster(names, make=Ledger, **options):
     return Cluster(names, make, origin=ORIGIN, **options)
+
+
+def with_announcements(cluster, peers):
+    for peer in peers:
+        cluster.give("A", PeerAnnounced(peer, NEWEST_LEVEL))
+    return cluster
 
 
 def test_the_first_leader_records_the_origin_without_waiting_for_a_client():
@@ -69,7 +76,7 @@ def test_a_batch_that_is_held_for_the_origin_causes_no_busy_loop():
 
 
 def test_the_origin_records_the_objects_without_activating_them():
-    node = new_cluster("AB", WITH_OBJECTS).elect()["A"]
+    node = with_announcements(new_cluster("AB", WITH_OBJECTS), "B").elect()["A"]
     assert node.replica.origin == ORIGIN._replace(objects=Objects.version)
     assert node.status().active_version == version_of(Objects.version, 1)
     assert node.replica.machine.active_version == 1  # until the first write to an object
@@ -84,7 +91,7 @@ def test_the_origin_has_no_objects_if_a_member_runs_a_bare_class():
 
 
 def test_the_objects_of_the_origin_can_be_activated_while_a_member_is_down():
-    cluster = new_cluster("ABC", WITH_OBJECTS).elect()
+    cluster = with_announcements(new_cluster("ABC", WITH_OBJECTS), "BC").elect()
     cluster.disconnect("C")
     assert isinstance(cluster.call("A", AskToActivate(0, version_of(1, 1))), Answered)
     machine = cluster["A"].replica.machine

@@ -5,6 +5,7 @@ import pytest
 from engine.service_cluster import COUNT, SLOTS, TIMING, Cluster, add
 from paxos import Envelope, Identity, Proposal, ProposalID, Tick
 from paxos._engine.events import PeerConnected
+from paxos._history.rolling_upgrade import usable_version
 from paxos._wire.rpc import Answered, AskToActivate, NotLeader, Submit
 from paxos.log.entries import Commands
 from paxos.log.messages import AcceptedIn, AcceptIn, Decisions, PrepareFrom
@@ -17,11 +18,14 @@ from paxos.state_machine._calls.sessions import (
     Verdict,
     encode_request,
 )
+from paxos.state_machine._levels import LEVEL_1
 from paxos.state_machine._types.versions import parts_of, version_of
 from sqlite.solo import app
 from support.ledger import ClassicLedger, Ledger
 
-NEWEST = Objects.version
+NEWEST, _ = parts_of(usable_version(version_of(Objects.version, 1), LEVEL_1))
+"""These nodes announce no format level, so their log stays at the first."""
+
 OLD_LEADER = ProposalID(1, "C")
 
 

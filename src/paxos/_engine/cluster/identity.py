@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from paxos._engine.leadership.preface import (
     Preface,
+    activation,
     first_mode,
     first_version,
     needs_first_entry,
@@ -277,9 +278,12 @@ class FirstEntry:
         packed = BOOTSTRAP + objects * MAX_POSITION + origin.position
         commands = [encode_request(ActivateVersion(packed, origin.cluster_id))]
         commands += map(encode_request, first_mode(replica))
+        may_activate = partial(knows, version_of(objects, 1))
         if objects:
-            commands += self._preface.commands(replica, partial(knows, version_of(objects, 1)))
+            commands += self._preface.commands(replica, may_activate)
         commands += switch
+        if switch and objects and activation(replica, may_activate):  # those of the new level
+            commands.append(encode_request(ActivateVersion(version_of(objects, 1), 0)))
         version = first_version(replica, self._connected.values())
         if version > 1:  # last, because a migration may read the time
             commands.append(encode_request(ActivateVersion(version, 0)))

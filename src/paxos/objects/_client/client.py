@@ -594,9 +594,8 @@ class ObjectClient:
         This retries while a member may run without objects, as during a rolling deploy. At the
         timeout, it raises `RefusedError`, which names such members.
         """
-        version = usable_version(
-            version_of(objects=Objects.version, own=1), node_level(self.client)
-        )
+        newest = version_of(objects=Objects.version, own=1)
+        version = usable_version(newest, node_level(self.client))
         deadline = min(deadline, deadline_after(self.timeout))
         while True:
             sent_at = now()
