@@ -5,6 +5,7 @@
 import sqlite3
 from contextlib import closing, suppress
 from pathlib import Path
+from random import Random
 
 import pytest
 
@@ -12,6 +13,7 @@ from paxos import MisuseError
 from paxos.sqlite._steps.changes import decode, encode
 from paxos.sqlite._writing.replay import MismatchError, replay
 from sqlite.recorder import Node, Pair
+from support.seeds import SEED
 
 FIXTURE = Path(__file__).parent / "fixtures" / "statements-with-checksums.hex"
 """A migration and a command, one on each line. SQLite 3.54 has written them."""
@@ -198,6 +200,126 @@ def test_triggers_that_were_undone_with_a_command_are_created_again(pair):
         pair.do(fail)
     pair.run("update t set x = 5")
     assert decode(pair.changes)[1].checksums != [0]
+
+
+def tables_with_triggers(node):
+    select = "select tbl_name from sqlite_temp_master where type = 'trigger'"
+    return {table for (table,) in node.rows(select)}
+
+
+REACH = """
+    create table a(id integer primary key, name unique);
+    create table b(id primary key references a on delete cascade on update cascade);
+    create table c(id references b on delete set null);
+    create table log(x);
+    create trigger note after update on c begin insert into LOG values (old.id); end;
+    create view shown as select * from a;
+    create trigger hide instead of delete on shown begin delete from a where id = old.id; end;
+    insert into a values (1, 'one'); insert into b values (1); insert into c values (1);
+"""
+
+
+@pytest.mark.parametrize(
+    ("sql", "tables"),
+    [
+        ("insert into A values (2, 'two')", {"a"}),
+        ("insert into copy select * from bag", {"copy"}),
+        ("delete from bag", {"bag"}),
+        ("insert into source values (0)", {"source", "bag"}),
+        ("update t set id = 7 where id = 1", {"t", "child"}),
+        ("insert into t(id) values (1) on conflict do update set id = 7", {"t", "child"}),
+        ("delete from a", {"a", "b", "c", "log"}),
+        ("delete from shown", {"a", "b", "c", "log"}),
+        ("replace into a values (2, 'one')", {"a", "b", "c", "log"}),
+    ],
+)
+def test_only_the_tables_that_a_statement_can_write_get_triggers(pair, sql, tables):
+    pair.migrate(REACH)
+    pair.run(sql)
+    assert tables_with_triggers(pair.leader) == tables
+    assert tables_with_triggers(pair.follower) == tables
+
+
+def test_a_function_of_the_application_gives_no_other_table_triggers(pair):
+    def command(db):
+        db.create_function("double", 1, lambda x: 2 * x)
+        db.execute("insert into copy values (double(2))")
+
+    pair.do(command)
+    assert tables_with_triggers(pair.leader) == tables_with_triggers(pair.follower) == {"copy"}
+
+
+def test_a_write_to_a_missing_table_creates_no_triggers(pair):
+    def command(db):
+        with pytest.raises(sqlite3.OperationalError, match="no such table"):
+            db.execute("insert into missing values (1)")
+
+    pair.do(command)
+    assert tables_with_triggers(pair.leader) == set()
+
+
+def test_with_a_full_text_index_all_tables_get_triggers_at_once(pair):
+    pair.migrate("create virtual table notes using fts5(text)")
+    pair.run("insert into notes values ('word')")
+    assert tables_with_triggers(pair.leader) > {"t", "bag", "copy"}
+
+
+STEPS = [
+    "insert or ignore into a values (abs(random() % 4), random() % 4)",
+    "replace into a values (abs(random() % 4), random() % 4)",
+    "insert or ignore into b select id from a",
+    "insert into c select * from b",
+    "update or ignore a set id = id + 1",
+    "delete from shown where id % 2",
+    "delete from log",
+    "delete from copy",
+    "insert into copy select * from bag",
+    "insert into source values (0)",
+    "insert into missing values (0)",
+    "create table if not exists new(x)",
+    "create trigger if not exists more after delete on copy begin insert into log values (1); end",
+    "drop trigger if exists more",
+    "savepoint s",
+    "rollback to s",
+    "rollback to s",
+]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_checksum_does_not_depend_on_which_triggers_a_node_had_before(pair, seed):
+    random = Random(SEED + seed)
+    pair.migrate(REACH, "create index i on bag(x); create index j on copy(x)")
+
+    def command(db):
+        for sql in ["savepoint s", *random.choices(STEPS, k=5)]:
+            with suppress(sqlite3.IntegrityError, sqlite3.OperationalError):
+                db.execute(sql)
+        if random.random() < 0.2:
+            raise KeyError
+
+    for _ in range(30):
+        node = random.choice([pair.leader, pair.follower])
+        random.choice([node.reconnect, node.commit, node.begin])()
+        if random.random() < 0.3:
+            guard = pair.follower.guard
+            guard.use(lambda _, it=guard: it.row_triggers.look_up())
+            guard.use(lambda _, it=guard: it.row_triggers.create(it.schema.ordinary_tables))
+        with suppress(KeyError):
+            pair.do(command)
+
+
+def test_a_rollback_to_other_triggers_with_the_same_newest_table_is_noticed(mixed):
+    command = script(
+        "delete from copy",
+        "savepoint s",
+        "create table new(x)",
+        "delete from bag",
+        "delete from copy",
+        "rollback to s",
+        "insert into bag values (round(1))",
+    )
+    with pytest.raises(MismatchError, match="it writes other values"):
+        mixed.do(command)
 
 
 def test_a_cursor_survives_the_creation_of_the_triggers(pair):

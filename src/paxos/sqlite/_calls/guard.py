@@ -165,6 +165,12 @@ class Guard(OwnedConnection):
         self._texts: dict[tuple[Role, str], str] = {}
         """What `rewritten` has returned for this schema."""
 
+        self._summed_by: dict[str, frozenset[str]] = {}
+        """What `_tables_to_sum` has returned for this schema."""
+
+        self._found_writes: set[str] | None = None
+        """While `_tables_to_sum` compiles a statement, what the authorizer has seen it write."""
+
         self._targets = Targets()
         self._is_indexing = False
         self._is_probing = False
@@ -222,6 +228,7 @@ class Guard(OwnedConnection):
         self._rowids = None
         self._targets_of.clear()
         self._texts.clear()
+        self._summed_by.clear()
         if self.failure is None:
             self.connection.set_authorizer(self._authorize)  # so that SQLite compiles them again
 
@@ -324,18 +331,46 @@ class Guard(OwnedConnection):
 
     def begin_transaction(self) -> None:
         """Begin a transaction that writes."""
-        if self.row_triggers.exist is None:
+        if not self.row_triggers.is_settled:
             self.use(lambda _: self.row_triggers.look_up())
         self.execute("begin immediate")
 
-    def sum_rows(self, *, is_wanted: bool, before_change: Callable[[], None]) -> None:
-        """Give the next statement the `RowTriggers` or none, and start their sum at zero."""
+    def sum_rows(self, text: str, *, is_wanted: bool, before_change: Callable[[], None]) -> None:
+        """Give the next statement its `RowTriggers` or none, and start their sum at zero."""
         triggers = self.row_triggers
         triggers.total = 0
-        if triggers.exist is is_wanted or self.use(lambda _: triggers.look_up()) is is_wanted:
+        tables = self._tables_to_sum(text) if is_wanted else None
+        if not triggers.is_settled:
+            self.use(lambda _: triggers.look_up())
+        if triggers.are_for(tables):
             return
         before_change()
-        self.use(lambda _: triggers.create(self.schema) if is_wanted else triggers.drop())
+        self.use(lambda _: triggers.drop() if tables is None else triggers.create(tables))
+
+    def _tables_to_sum(self, text: str) -> frozenset[str]:
+        """Return at least the tables that a statement, its triggers and its cascades can write."""
+        if (tables := self._summed_by.get(text)) is not None:
+            return tables
+        schema = self.schema
+        if schema.searches:  # a new trigger makes FTS5 flush, which no node may do alone
+            return schema.ordinary_tables
+        outer_targets = self._targets
+        found = set[str]()
+        try:
+            self._targets = Targets()
+            self._found_writes = found
+            self.connection(text)  # compiles it, even if it is cached, and runs nothing
+        except (sqlite3.Error, MemoryError, ValueError) as error:
+            self.raise_hidden()
+            # After another error, such as an interrupt, it may run all the same.
+            return frozenset() if _MISSING_NAME.search(str(error)) else schema.ordinary_tables
+        finally:
+            self._found_writes = None
+            self._targets = outer_targets
+        if len(self._summed_by) >= MAX_STATEMENTS:
+            self._summed_by.clear()
+        tables = self._summed_by[text] = schema.ordinary_tables & found
+        return tables
 
     def reset_history(self) -> None:
         """Reset `last_insert_rowid()` and `changes()`, which earlier commands have set."""
@@ -594,6 +629,8 @@ class Guard(OwnedConnection):
         schema: str | None,
         trigger: str | None,
     ) -> int:
+        if self._found_writes is not None and action in _WRITES:
+            self._found_writes.add(str(first))
         if self.role is LIBRARY or self.role is REPLAY:
             return sqlite3.SQLITE_OK
         may_write = self.role is not READER

@@ -5,18 +5,20 @@ depends neither on the order of the writes, nor on values that are overwritten a
 
 Triggers change what some SQL does. So the leader and its followers must have them for the same
 statements, and the sum is part of the log's format. An FTS5 table can have none.
+
+Creating one takes longer the more there are, so a table gets them just before a statement that can
+write it. Nodes differ in which other tables have them, which has no effect on that statement.
 """
 
 import sqlite3
 from collections.abc import Iterator
-from itertools import batched
+from itertools import batched, count
 from typing import Final
 from zlib import crc32
 
 from msgspec import msgpack
 
 from paxos.sqlite._disk.rows import rowid_of
-from paxos.sqlite._language.schema import Schema
 from paxos.sqlite._language.sql import quoted
 
 _PREFIX: Final = "_paxos rows "
@@ -26,7 +28,10 @@ _ROWS_OF: Final = {"insert": ["new"], "update": ["old", "new"], "delete": ["old"
 _VALUES_PER_CALL: Final = 100
 """SQLite may allow no more than 127 arguments."""
 
-_SELECT_TRIGGERS: Final = "select name from sqlite_temp_master where name glob '_paxos rows *'"
+_FROM_TRIGGERS: Final = "from sqlite_temp_master where name glob '_paxos rows *'"
+_SELECT_NAMES: Final = f"select name {_FROM_TRIGGERS} order by rowid desc"
+_SELECT_NEWEST: Final = f"select sql {_FROM_TRIGGERS} order by rowid desc limit 1"
+_SELECT_TABLES: Final = f"select tbl_name {_FROM_TRIGGERS} group by 1 having count(*) = 3"
 
 _SELECT_STORED_COLUMNS: Final = (
     "select name, hidden from pragma_table_xinfo(?, 'main') where hidden != 2 order by cid"
@@ -36,13 +41,17 @@ _encode: Final = msgpack.Encoder().encode
 
 
 class RowTriggers:
-    """Either all tables have their triggers, or none has. Drop them before the schema changes."""
+    """The triggers of one connection. Drop them before the schema changes."""
 
     def __init__(self, connection: sqlite3.Connection) -> None:
         self.total = 0
-        self.exist: bool | None = False
-        """None while a rollback may undo their latest change."""
+        self.is_settled = True
+        """False while a rollback may undo their latest change. Then `look_up` before `are_for`."""
 
+        self._found: tuple[list[tuple[str]], frozenset[str]] = ([], frozenset())
+        """The newest trigger, if there is one, and the tables that have all of theirs."""
+
+        self._serial_numbers = count()
         self._connection = connection
         connection.create_function(_FUNCTIONS["new"], -1, self._add)
         connection.create_function(_FUNCTIONS["old"], -1, self._subtract)
@@ -58,26 +67,35 @@ class RowTriggers:
         """The stored form of `total`."""
         return self.total & 0xFFFF_FFFF
 
-    def look_up(self) -> bool:
-        """Return whether the triggers exist. Outside of a transaction, remember that."""
-        if self.exist is not None:
-            return self.exist
-        exist = bool(self._connection.execute(f"{_SELECT_TRIGGERS} limit 1").fetchall())
-        if not self._connection.in_transaction:
-            self.exist = exist
-        return exist
+    def are_for(self, tables: frozenset[str] | None) -> bool:
+        """Whether these tables have their triggers, or with None, whether there is no trigger."""
+        newest, covered = self._found
+        return not newest if tables is None else tables <= covered
 
-    def create(self, schema: Schema) -> None:
-        """Give the tables their triggers. This aborts the connection's unfinished statements."""
-        self.exist = None
-        for table in sorted(schema.tables.keys() - schema.shadows):
+    def look_up(self) -> None:
+        """Find out which triggers exist.
+
+        They come and go like a stack, and each has a serial number, so the newest implies the rest.
+        """
+        execute = self._connection.execute
+        newest = execute(_SELECT_NEWEST).fetchall()
+        if newest != self._found[0]:
+            self._found = newest, frozenset(table for (table,) in execute(_SELECT_TABLES))
+        self.is_settled = not self._connection.in_transaction
+
+    def create(self, tables: frozenset[str]) -> None:
+        """Give these tables their triggers. This aborts the connection's unfinished statements."""
+        self.is_settled = False
+        _, covered = self._found
+        for table in sorted(tables - covered):
             for statement in self._definitions_for(table):
                 self._connection.execute(statement)
+        self.look_up()
 
     def drop(self) -> None:
-        """Undo `create`."""
-        self.exist = None
-        for (name,) in self._connection.execute(_SELECT_TRIGGERS).fetchall():
+        """Undo each `create`."""
+        self.is_settled = False
+        for (name,) in self._connection.execute(_SELECT_NAMES).fetchall():
             self._connection.execute(f"drop trigger temp.{quoted(name)}")
 
     def _definitions_for(self, table: str) -> Iterator[str]:
@@ -88,7 +106,10 @@ class RowTriggers:
             name = quoted(f"{_PREFIX}{event} {table}")
             body = " ".join(call for row in rows for call in _calls_for(table, row, columns))
             target = f"main.{quoted(table)}"
-            yield f"create temp trigger {name} after {event} on {target} begin {body} end"
+            yield (
+                f"create temp trigger if not exists {name} after {event} on {target} "
+                f"begin /* {next(self._serial_numbers)} */ {body} end"
+            )
 
 
 def _calls_for(table: str, row: str, columns: list[tuple[str, int]]) -> Iterator[str]:

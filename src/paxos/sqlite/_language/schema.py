@@ -54,6 +54,11 @@ class Schema:
         self.triggers = {name: sql for kind, name, _, sql in self.definitions if kind == "trigger"}
 
     @cached_property
+    def ordinary_tables(self) -> frozenset[str]:
+        """The names of the `tables` that are not `shadows`."""
+        return frozenset(self.tables.keys() - self.shadows)
+
+    @cached_property
     def has_deferred_keys(self) -> bool:
         """Whether a foreign key may be checked only at a commit."""
         return any("deferred" in sql.lower() for sql in self.tables.values())

@@ -358,7 +358,7 @@ class Recording(DatabaseCall):
         text = guard.rewritten(sql, verb)
         self._count(STATEMENT_BYTES + (0 if text[1:] in self._texts else len(text) - 1))
         is_summed = self._checksums is not None and verb not in SCHEMA_VERBS
-        guard.sum_rows(is_wanted=is_summed, before_change=self._make_way_for_triggers)
+        guard.sum_rows(text, is_wanted=is_summed, before_change=self._make_way_for_triggers)
         statement = Statement(0, [])
         if guard.functions.mentions:
             statement.functions = self._functions_in(sql, verb)

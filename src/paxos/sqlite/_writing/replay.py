@@ -72,7 +72,9 @@ def run_changes(guard: Guard, changes: StepSQL, on_difference: OnDifference = _r
         for statement in changes.statements:
             text = changes.texts[statement.text]
             is_summed = changes.checksums is not None and special_verb(text) not in SCHEMA_VERBS
-            guard.sum_rows(is_wanted=is_summed, before_change=_do_nothing)
+            for name, arity in statement.functions:
+                guard.functions.install(Routine(Form.FUNCTION, name, arity))
+            guard.sum_rows(REPLAY + text, is_wanted=is_summed, before_change=_do_nothing)
             if difference := _run(guard, cursor, text, statement):
                 error = _mismatch(text, difference.reason, changes.release)
                 if difference.is_in_failure:
@@ -146,8 +148,6 @@ def _provide_inputs(guard: Guard, statement: Statement) -> None:
     functions = guard.functions
     functions.error = None
     functions.inputs = RecordedInputs(statement)
-    for name, arity in statement.functions:
-        functions.install(Routine(Form.FUNCTION, name, arity))
     if (history := statement.history) is not None:
         if guard.has_search:
             guard.use(flush_searches)  # as on the leader
