@@ -5,6 +5,7 @@ import io
 import os
 import subprocess
 import sys
+from datetime import UTC, datetime, timedelta
 from importlib import import_module
 from typing import Any
 
@@ -14,7 +15,7 @@ from cli.test_locks import PAXOS, url
 from paxos import MisuseError, blocking
 from paxos.cli import main
 from paxos.cli._arguments import program
-from paxos.cli._shell.argument_types import gibibytes
+from paxos.cli._shell.argument_types import gibibytes, moment
 from paxos.cli._shell.values import MAX_INPUT_BYTES, parse_json
 from paxos.runtime import Address, find_cluster
 from support.command_line import told_error
@@ -64,6 +65,20 @@ def test_all_duration_options_accept_the_same_formats():
                 option.type(text)
         with pytest.raises(argparse.ArgumentTypeError):
             option.type("-1")
+
+
+def test_a_point_in_time_is_a_date_or_a_duration_before_now():
+    assert moment("2027-01-09 18:00+01:00") == datetime(2027, 1, 9, 17, tzinfo=UTC)
+    for text in ("90s", "1.5m", "1m30s", "90000ms", ".025h"):
+        before = datetime.now(UTC)
+        assert before <= moment(text) + timedelta(seconds=90) <= datetime.now(UTC)
+
+
+def test_a_bare_number_is_no_point_in_time():
+    """It could be a year, a slot or a Unix time."""
+    for text in ("90", "2027", "1799517600"):
+        with pytest.raises(argparse.ArgumentTypeError, match="is not a time"):
+            moment(text)
 
 
 def test_every_option_accepts_unusual_text_or_gives_a_usage_error():

@@ -55,7 +55,8 @@ def test_an_exception_in_a_command_is_reported_to_its_caller_and_logged():
     payload = Odd.divide.call(0).payload
     reply = node.call(Submit(0, encode_request(ClientRequest(None, 0, 0, payload))))
     assert reply.outcome.answer == b"ZeroDivisionError: division by zero"
-    assert "divide was undone after ZeroDivisionError: division by zero" in node.notes
+    assert "divide was undone after ZeroDivisionError (" in node.notes
+    assert "division by zero" not in node.notes
 
 
 def test_an_exception_in_a_classic_command_is_reported_only_by_its_name():
@@ -68,7 +69,8 @@ def test_an_exception_in_a_classic_command_is_reported_only_by_its_name():
     payload = Odd.divide.call(0).payload
     reply = node.call(Submit(0, encode_request(ClientRequest(None, 0, 0, payload))))
     assert reply.outcome.answer == b"the state machine failed with ZeroDivisionError"
-    assert "ZeroDivisionError: division by zero, in command divide" in node.notes
+    assert "ZeroDivisionError, in command divide" in node.notes
+    assert "division by zero" not in node.notes
 
 
 def test_queries_that_come_together_share_a_read_point():

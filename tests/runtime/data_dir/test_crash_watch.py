@@ -141,8 +141,8 @@ async def test_inspect_lists_what_the_steps_of_a_record_have_changed(tmp_path, c
             assert main(["inspect", str(tmp_path / "A"), "--json"]) == 0
     calls = [call for entry in told(capsys)["last_entries"] for call in entry["commands"]]
     assert [call["arguments"] for call in calls if call["name"] == "paxos.record"] == [
-        [{"outcome": "answered", "changed": ["codes"]}],
-        [{"outcome": "rejected", "changed": []}],
+        [{"command": "add", "outcome": "answered", "changed": ["codes"]}],
+        [{"command": "add", "outcome": "rejected", "changed": []}],
     ]
 
 
