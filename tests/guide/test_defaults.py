@@ -233,7 +233,8 @@ def service_with_a_class(shop, page):
 @follows("your-class/call-a-state-machine.md", on="prepared")
 def calls(shop, page):
     shop.save("shop.py", page.block("class Inventory"))
-    shop.start_nodes(page.command("paxos node"))
+    shop.configure(page.block("machine = "))
+    shop.start_nodes()
     shop.run_examples(page)
     shop.follow(page.transcript("$ paxos call"))
 
@@ -277,6 +278,48 @@ def deploy_a_class(shop, page):
 @follows("your-class/backfill-many-records.md", on="prepared")
 def backfill(shop, page):
     shop.run_examples(page)
+
+
+ORDERS = """
+from dataclasses import dataclass
+from paxos.state_machine import TypedStateMachine, command
+
+@dataclass
+class Order:
+    item: str
+    status: str = "new"
+
+class Shop(TypedStateMachine):
+    orders: dict[int, Order]
+
+    @command
+    def place(self, number: int) -> None:
+        self.orders[number] = Order("tea")
+
+    @command
+    def cancel(self, number: int) -> None:
+        self.orders[number].status = "canceled"
+"""
+
+
+@follows("your-class/debug.md", on="prepared")
+def find_and_correct_a_record(shop, page):
+    shop.save("shop.py", ORDERS)
+    shop.start_nodes("paxos node --node A --with shop.py:Shop")
+    for call in ("place 7", "place 1042", "cancel 1042"):
+        shop.run(f"paxos call --with shop.py:Shop {call}")
+    shop.run("paxos backup shop.backup")
+    shop.path(ADMIN, "shop.py").unlink()  # the rest needs none of the user's code
+
+    (listing, _), *values = page.transcript("ATTRIBUTE")
+    assert "dict[int, record]" in shop.run(listing)
+    shop.follow(values + page.transcript("| grep canceled"))
+    ((history, shown),) = page.transcript("$ paxos history")
+    calls = re.compile(r"slot \d+ +(\w+) +by .*\(pid \d+\) +(.*)")
+    assert calls.findall(shop.run(history)) == calls.findall(shown) != []
+    shop.follow([step for step in page.transcript("--set paid") if "paxos state" in step[0]])
+    assert shop.run(page.command("1042 status")) == '"paid"\n'
+    shop.follow(page.transcript("--from shop.backup"))
 
 
 # Operations.
@@ -345,6 +388,25 @@ def back_up_and_restore(shop, page):
         shop.run(for_node(node, page.command("paxos restore")), node)
     shop.start_nodes(page.command("paxos node"))
     assert shop.run(GET_TEA) == HOT
+
+
+@follows("operate/repair-a-node.md", on="prepared")
+def repair_a_node(shop, page):
+    shop.save("bank.py", ORDERS.replace("Shop", "Bank"))
+    shop.configure('machine = "bank.py:Bank"\n')
+    shop.start_nodes()
+    shop.run("paxos call place 1")
+    shop.retry(page.command("--compare"))
+    shop.stop("C")
+    shop.run("paxos call cancel 1")
+    shop.run(page.command("paxos repair"), "C")
+    shop.run(page.command("earlier-state").replace("shop-A", "shop-C"), "C")
+    assert shop.run("paxos state --from before.backup orders 1 status", "C") == '"new"\n'
+    assert shop.run("paxos state --from shop-C orders 1 status", "C") == '"canceled"\n'
+    shop.start_nodes()
+    shop.retry(page.command("--compare"))
+    shop.stop("A")  # the repaired member must vote
+    shop.run("paxos call place 2")
 
 
 @follows("operate/access-control.md", on="empty")

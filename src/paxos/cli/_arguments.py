@@ -438,8 +438,8 @@ def _add_history(commands: Subparsers) -> None:
     text = "only the calls of this command; may be repeated"
     _add(history, "--command NAME", text, dest="commands", action="append", default=[])
     text = "only from this time on, such as '2027-01-09 18:00', or 10m for ten minutes ago"
-    _add(history, "--since TIME", text, type=moment)
-    _add(history, "--until TIME", "only up to this time", type=moment)
+    _add(history, "--since WHEN", text, type=moment)
+    _add(history, "--until WHEN", "only up to this time", type=moment)
     _add_flag(history, "--all", "also print the calls that changed nothing, and those of locks")
     _add_flag(history, "--follow", "go on printing new calls, until Ctrl-C")
     _add_number(history, "--from-slot", 0, "begin at this slot, or fail if the log has dropped it")
