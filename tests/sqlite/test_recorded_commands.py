@@ -82,7 +82,9 @@ def random_steps(rng, statements):
     steps = []
     for sql in rng.choices(statements, k=rng.randrange(1, 9)):
         is_many = sql.startswith(("insert", "update")) and rng.random() < 0.3
-        rows = [row() for _ in range(rng.randrange(4))] if is_many else row()
+        # Without rows, `sqlite3` notices a dropped table only if it has not cached the statement.
+        fewest = 1 if "extra" in sql else 0
+        rows = [row() for _ in range(rng.randrange(fewest, 4))] if is_many else row()
         steps.append((sql, rows, rng.random() < 0.5))
     return steps
 
