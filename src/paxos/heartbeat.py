@@ -84,7 +84,6 @@ from paxos.messages import (
     Proposal,
     ProposalID,
     Request,
-    V,
 )
 from paxos.node import DurableState, Node, Phase
 from paxos.quorum import Quorums

@@ -16,6 +16,7 @@ from typing import (
     Annotated,
     Any,
     Final,
+    Generic,
     Literal,
     NamedTuple,
     TypeAlias,
@@ -228,12 +229,15 @@ class Identity(Immutable):
     """
 
 
-class Envelope[M](Immutable):
+M_co = TypeVar("M_co", covariant=True)
+
+
+class Envelope(Immutable, Generic[M_co]):  # noqa: UP046 - pyright would infer invariance
     """A message on its way from one node to another, or to itself."""
 
     sender: Identity
     recipient: str
-    message: M
+    message: M_co
     version: int = FORMAT_VERSION
 
 

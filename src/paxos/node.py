@@ -67,7 +67,6 @@ from paxos.messages import (
     Promise,
     Proposal,
     ProposalID,
-    V,
     ValueChosen,
     flaw_in,
 )

@@ -33,7 +33,7 @@ from typing import Self, cast
 from msgspec.structs import replace
 
 from paxos.errors import FaultError, MisuseError
-from paxos.log.entries import C, Change, Configuration, Configurations, Entry, Limits
+from paxos.log.entries import Change, Configuration, Configurations, Entry, Limits
 from paxos.log.events import EntriesWanted, EntryChosen, LogEvent, LogStep, MembersChanged, Removed
 from paxos.log.log_view import LogView
 from paxos.log.messages import (

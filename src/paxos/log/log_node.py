@@ -26,7 +26,7 @@ from paxos.heartbeat import (
     consequence,
 )
 from paxos.immutable import Immutable
-from paxos.log.entries import C, Limits
+from paxos.log.entries import Limits
 from paxos.log.events import (
     Append,
     ChangeMembers,

@@ -3,7 +3,7 @@
 from collections.abc import Hashable
 
 from paxos.immutable import Immutable
-from paxos.log.entries import C, Configuration, Configurations, is_joiner
+from paxos.log.entries import Configuration, Configurations, is_joiner
 from paxos.log.messages import ChosenBelow, LogMessage
 from paxos.log.proposer import LogProposer
 from paxos.log.slots import LogState, Slots

@@ -28,7 +28,7 @@ from msgspec.structs import replace
 
 from paxos.errors import MisuseError
 from paxos.immutable import Immutable
-from paxos.log.entries import ENTRY_WEIGHT, NO_OP, C, Change, Commands, Configuration, Entry, Member
+from paxos.log.entries import ENTRY_WEIGHT, NO_OP, Change, Commands, Configuration, Entry, Member
 from paxos.log.events import ChangeRefused, CommandsRefused
 from paxos.log.messages import (
     EVERY_LATER_SLOT,

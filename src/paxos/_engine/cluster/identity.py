@@ -269,7 +269,7 @@ class FirstEntry:
 
     def _commands(self, origin: Origin, replica: Replica[Any], now: float) -> tuple[bytes, ...]:
         """Return the commands that record the origin, with the objects that all nodes support."""
-        switch = [] if self._upgrade is None else self._upgrade.take_commands(now)
+        switch = () if self._upgrade is None else self._upgrade.take_commands(now)
         own_version = replica.machine.version if switch else newest_objects(replica)
         objects = _MAX_OBJECTS_VERSION
         for version in (own_version, *self._connected.values()):

@@ -9,7 +9,7 @@ delivery starts a read. Messages may arrive at any later time, so each stale rea
 The check then needs only the reader's state, and so the reductions of `table` remain sound.
 """
 
-from typing import Any, Self
+from typing import Any, Self, cast
 
 from msgspec.structs import replace
 
@@ -85,7 +85,7 @@ class UntimedNode(BareLog):
             case Envelope(message=ReadAfter(slot)):
                 return self._read(must_see=slot + 1)
             case Envelope(message=AskToRead()) if self.log.leads:
-                return self._receive_forwarded(request)
+                return self._receive_forwarded(cast("Any", request))
             case _:
                 return self._after(self._node().step(request, now))
 
