@@ -52,7 +52,7 @@ class CallReceipts:
         self.applied = 0
         """How many calls and steps the replica has applied. This is replicated state."""
 
-        self.written_bytes = 0
+        self.written_bytes: int = 0
         """An estimate of how much this process has written to the storage."""
 
         self.trust = Trust()

@@ -7,7 +7,7 @@ it, and pass the text through `for_log` where it is logged.
 
 import errno
 import re
-from typing import Final
+from typing import Final, cast
 
 from msgspec import ValidationError
 
@@ -71,7 +71,7 @@ def stand_in(error: BaseException, depth: int = 0) -> BaseException:
         members = [stand_in(member, depth + 1) for member in error.exceptions[:_MAX_MEMBERS]]
         base = BaseExceptionGroup
         arguments = ("", members)
-    copy: BaseException = type(cls.__name__, (base,), names)(*arguments)
+    copy = cast("BaseException", type(cls.__name__, (base,), names)(*arguments))
     cause = error.__cause__ or (None if error.__suppress_context__ else error.__context__)
     if cause is not None and may_descend:
         copy.__cause__ = stand_in(cause, depth + 1)

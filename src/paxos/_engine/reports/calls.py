@@ -1,7 +1,7 @@
 """Counts the runs of each command and query of the user's class, for `/metrics`."""
 
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from itertools import groupby
 from operator import itemgetter, sub
 from typing import Any, Final
@@ -60,7 +60,8 @@ class CallStats:
         self.by_name = {name: MethodStats() for name in names}
         self.clock = clock
         self._by_head = {NAMED + encode_any(name): it for name, it in self.by_name.items()}
-        self._head_in: Any = re.compile(b"|".join([*map(re.escape, self._by_head), b""])).match
+        heads = re.compile(b"|".join([*map(re.escape, self._by_head), b""]))
+        self._head_in: Callable[[bytes], Any] = heads.match
 
     def of(self, call: bytes) -> MethodStats:
         """Return the counters for a call."""

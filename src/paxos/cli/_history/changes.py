@@ -155,7 +155,8 @@ def of_tree(
     """Describe the changes of a step. `replaced` is from its trail, if the node has that."""
     root = _Place(outline, words)
     knows_all = replaced is not None and len(replaced) < MAX_REPLACED
-    for index, (kind, path, *rest) in enumerate(msgpack.decode(data) if data else ()):
+    changes: list[Any] = msgpack.decode(data) if data else []
+    for index, (kind, path, *rest) in enumerate(changes):
         place = None if path[0] == SCHEMA else root.at(path)
         old = (replaced or {}).get(index, None if knows_all else LARGE)
         if place is None:

@@ -1,7 +1,7 @@
 """An encoded value as a tree, in which the fields that its type lacks are set apart."""
 
 from collections import deque
-from collections.abc import Hashable, Iterator, Sequence
+from collections.abc import Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import batched
 from typing import Any, Final, cast
@@ -168,7 +168,7 @@ def _field_values(record: Any) -> Fields:
     return fields_of(record) or {}
 
 
-def _parse_entries(node: ValueNode, declared: Type, values: dict[bytes, object]) -> None:
+def _parse_entries(node: ValueNode, declared: Type, values: Mapping[bytes, object]) -> None:
     pairs = batched(parts_of(node.data, declared), 2, strict=True)
     for (key_data, key_type), (data, item_type) in pairs:
         key = parse(key_type, key_data)

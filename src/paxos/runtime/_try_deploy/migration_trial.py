@@ -63,8 +63,12 @@ def _run_scripts(fork: RowsFork, versions: range, now: datetime) -> Written:
     return fork.migrate(versions[0], versions[-1], now, is_new=versions[0] == 1)
 
 
+def _allow_effect(_: object) -> None:
+    """Accept any effect, because a trial carries out none."""
+
+
 def _run_call(fork: RowsFork, recorded: Recorded, call: Call[Any], now: datetime) -> Written:
-    context = replace(recorded.context(), now=now, check_effect=lambda _: None)
+    context = replace(recorded.context(), now=now, check_effect=_allow_effect)
     evaluation = Evaluation()
 
     def run() -> bool:

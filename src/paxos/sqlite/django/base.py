@@ -7,7 +7,7 @@
 import warnings
 from collections.abc import Generator
 from contextlib import ExitStack, contextmanager
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db import OperationalError, connections, transaction
@@ -109,7 +109,7 @@ def _in_test_databases(scope: Scope) -> Generator[None]:
             if scope.is_migration:  # Django cannot change a table inside of `atomic`
                 scope.database.execute("select 1")  # a migration must use its own database
             else:
-                stack.enter_context(transaction.atomic(wrapper.alias))
+                stack.enter_context(cast("transaction.Atomic", transaction.atomic(wrapper.alias)))
             if scope.is_query:
                 stack.enter_context(_read_only(wrapper.connection))
         yield

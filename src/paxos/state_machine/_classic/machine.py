@@ -79,7 +79,7 @@ class ClassicBacking:
             values[shape.name] = hold_parts(shape, parts, strings, tracker.journal)
         for name, value in values.items():
             setattr(self._machine, name, value)
-        tracker.accept(vars(self._machine))
+        tracker.accept(self._machine.__dict__)
 
     def check_nothing_lost(self, chunks: Iterable[bytes]) -> None:
         """Raise `MisuseError` if the chunks have data that the restored state lacks."""

@@ -84,7 +84,7 @@ class ClassicMethod:
     def run_directly(self, machine: Machine, /, *args: Any, **kwargs: Any) -> Any:
         """Run a command as a node does, but with arguments and a result that are not encoded."""
         call = partial(self._guarded or self._guard(machine), machine, *args, **kwargs)
-        return by_position(tracker_of(machine).run, vars(machine), call)
+        return by_position(tracker_of(machine).run, machine.__dict__, call)
 
     def _answer(self, machine: Machine, arguments: Struct, journal: Journal) -> bytes:
         try:

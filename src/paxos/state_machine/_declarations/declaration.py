@@ -3,7 +3,7 @@
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from types import MemberDescriptorType
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from paxos.errors import MisuseError
 from paxos.state_machine._declarations.initial_values import Attribute
@@ -67,7 +67,7 @@ def other_attributes(machine: Any) -> list[str]:
     """Return the names of an instance's attributes and slots that are not state."""
     names = {name for name in stored_vars(machine) if name.isidentifier()}
     names -= {"active_version", RUNNING, *machine._attributes}
-    return sorted(names | slots_of(type(machine)))
+    return sorted(names | slots_of(type(cast("object", machine))))
 
 
 def slots_of(cls: type) -> set[str]:

@@ -111,7 +111,7 @@ class Builder:
 
     def _shape(self, place: str, declared: Type, example: Any = None) -> Shape:
         """`example` is an initial value. It supplies what an annotation cannot say."""
-        members = [self._as_stored(place, member) for member in declared.members]
+        members: list[Type] = [self._as_stored(place, member) for member in declared.members]
         if any(member.plain in self._containers for member in members):  # a recursive alias
             members = [ANY]
         if [is_json_value(it.plain) for it in members if it.form != "nil"] == [True]:
@@ -203,9 +203,10 @@ class Builder:
             key = self._key(place, declared)
             shape = SetShape(place, declared.cls, key, self._shape(f"{place}[key]", describe(None)))
         else:
+            maxlen = getattr(example, "maxlen", None)
             kind = deque if isinstance(example, deque) else declared.cls
             shape = ListShape(place, kind, self._shape(f"{place}[]", declared.item))
-            shape.maxlen = getattr(example, "maxlen", None)
+            shape.maxlen = maxlen
             shape.is_canonical = kind is list
         shape.min_length, shape.max_length = declared.lengths
         return shape

@@ -107,7 +107,7 @@ class PlainInstance:
         self._attributes = layout.attributes
         self._tree = Tree({SCHEMA: layout.schema})
         self._class = _lending_class(self._blueprint.cls, list(self._attributes))
-        self._lent = dict(initial)
+        self._lent: dict[str, Any] = dict(initial)
         """The values that the instance has handed out, as opposed to those that were assigned."""
 
         self._outdated = Kept(is_thorough=True)

@@ -244,7 +244,11 @@ def _part_slot(outer: _Slot, found: Found, link: Link) -> _Slot | None:
         raise _other_spelling(found)
     if isinstance(shape, DictShape):
         return _item_slot(shape.item, view, key)
-    return _Slot(shape.item, lambda: None, lambda _: members.add(key), partial(members.remove, key))
+
+    def add(_: object) -> None:
+        members.add(key)
+
+    return _Slot(shape.item, lambda: None, add, partial(members.remove, key))
 
 
 def _item_slot(shape: Shape, container: Any, key: object) -> _Slot:

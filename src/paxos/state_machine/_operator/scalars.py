@@ -76,7 +76,7 @@ def encodings(value: object, kinds: Collection[str], *, is_key: bool) -> Iterato
             yield msgpack.encode(float(value) if isinstance(value, Decimal) else value)
 
 
-def _converted(value: object, cls: type) -> object:
+def _converted(value: object, cls: type[object]) -> object:
     if cls is float and (isinstance(value, Decimal) or value in _NOT_FINITE):
         return float(str(value))
     return convert(value, cls)

@@ -109,7 +109,8 @@ class Codec[T]:
 
     def checked(self, value: T) -> bytes:
         """Like `dump`, unless the value would be read back as something else."""
-        data = self.dump(in_order(value) if type(value) is OrderedDict else value)
+        # In the usual order, the comparison would narrow `value` to items of an unknown type.
+        data = self.dump(in_order(value) if OrderedDict is type(value) else value)
         if len(data) < _SCREENED_BYTES or self._has_any or not self._is_exact(value):
             self.check(value, self.read(data))
         return data

@@ -147,7 +147,7 @@ def _struct(cls: Any) -> Composite:
         is_optional = config.omit_defaults and default is not NODEFAULT
         field = Declared(name, encoded_name, hints[name], default, is_optional=is_optional)
         if repr(default) == "<factory>":
-            field = field._replace(default=NODEFAULT, factory=default.factory)
+            field = field._replace(default=NODEFAULT, factory=defaults[name].factory)
         fields.append(field)
     return Composite(
         cls=cls,

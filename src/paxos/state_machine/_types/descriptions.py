@@ -7,7 +7,7 @@ recursive. `docs/reference/types.md` lists the types.
 from collections import Counter, OrderedDict, abc, defaultdict, deque
 from collections.abc import Callable, Iterable
 from datetime import date, datetime
-from enum import Enum, IntEnum, auto
+from enum import EnumType, IntEnum, auto
 from functools import partial
 from types import NoneType
 from typing import Annotated, Any, Final, Literal, NamedTuple, Union, cast, get_args
@@ -151,7 +151,7 @@ class ChoiceType(Type):
     def __init__(self, hint: Alternative, *, in_model: bool) -> None:
         self.is_enum = origin_of(hint.plain) is not Literal
         self.choices = [*hint.plain.__members__.values()] if self.is_enum else get_args(hint.plain)
-        stored = [getattr(choice, "value", choice) for choice in self.choices]
+        stored: list[object] = [getattr(choice, "value", choice) for choice in self.choices]
         stored_class = next((type(value) for value in stored if value is not None), NoneType)
         super().__init__(hint, hint.plain if self.is_enum else stored_class, in_model=in_model)
         self.form = f"{stored_class.__name__} choice"
@@ -222,7 +222,8 @@ class TupleType(Type):
     form = "array"
 
     def part_at(self, step: Any) -> Type:
-        return self.parts[step] if step in range(len(self.parts)) else ANY
+        index: int = step
+        return self.parts[index] if index in range(len(self.parts)) else ANY
 
 
 class Names(IntEnum):
@@ -422,7 +423,7 @@ def _without_parts(hint: Alternative, in_model: bool) -> Type:
         return AnyType(hint, object, in_model=in_model)
     if qualified_name(origin) in _UNTYPED:
         return AnyType(hint, origin, in_model=in_model)
-    if origin is Literal or (isinstance(origin, type) and issubclass(origin, Enum)):
+    if origin is Literal or isinstance(origin, EnumType):
         return ChoiceType(hint, in_model=in_model)
     if is_text_class(origin):
         return TextType(hint, origin, in_model=in_model)

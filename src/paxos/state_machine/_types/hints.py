@@ -17,6 +17,7 @@ from typing import (
     TypeAliasType,
     TypeVar,
     Union,
+    cast,
     get_args,
     get_origin,
     get_type_hints,
@@ -86,7 +87,7 @@ def alternatives(annotation: Any, marks: tuple[object, ...] = ()) -> Iterator[Al
     elif isinstance(annotation, TypeVar):
         yield from alternatives(annotation.__bound__ or Any, marks)
     elif hasattr(annotation, "__supertype__"):
-        yield from alternatives(annotation.__supertype__, marks)
+        yield from alternatives(cast("Any", annotation).__supertype__, marks)
     elif annotation is not UnsetType:
         yield Alternative(NoneType if annotation is None else annotation, marks)
 

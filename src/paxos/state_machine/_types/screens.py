@@ -120,7 +120,8 @@ def _are_scalars(declared: ScalarType, values: list[Any]) -> bool:
         has_zone = is_datetime(declared) or declared.cls is time
         return not has_zone or _WITHOUT_OFFSET.issuperset(map(_zone_of, values))
     are_numbers = declared.cls is float and classes <= {int, float}
-    return are_numbers and all(map(float(_MAX_WHOLE_FLOAT).__ge__, map(abs, values)))
+    numbers: list[float] = values
+    return are_numbers and all(map(float(_MAX_WHOLE_FLOAT).__ge__, map(abs, numbers)))
 
 
 def _are_choices(declared: ChoiceType, values: list[Any]) -> bool:

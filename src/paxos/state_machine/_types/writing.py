@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 from decimal import Decimal
 from enum import Enum
 from types import NoneType
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from msgspec import UNSET
 
@@ -113,11 +113,11 @@ class Writer:
         if self._relevant is not None and declared not in self._relevant:
             return self._encode(value)
         member = _member_for(value, declared)
-        if isinstance(declared, UnionType) and declared.labels and value is not None:
+        inspected: object = value  # narrowing `value` itself would give its items an unknown type
+        if isinstance(declared, UnionType) and declared.labels and inspected is not None:
             return encoded.map_of([(declared.labels[member], self.write(value, member, is_key))])
         if is_model_class(value.__class__):
             return self.write(self._refined(value, dump_model(value), declared, is_key), ANY, True)
-        inspected: object = value  # narrowing `value` itself would give its items an unknown type
         if isinstance(inspected, _SEQUENCES):
             return self._sequence(value, member, is_key)
         if isinstance(inspected, set | frozenset):
@@ -176,7 +176,7 @@ class Writer:
             is_unambiguous = len(texts) == 1 and is_datetime(texts[0])
             return with_offset(dumped) if is_unambiguous and not is_key else dumped
         if isinstance(known, list | tuple) and isinstance(value, _SEQUENCES):
-            parts = dict(enumerate[Any](value))
+            parts = dict(enumerate(cast("Iterable[Any]", value)))
             if len(parts) == len(dumped):
                 return [
                     self._refined(parts[at], dumped[at], member.part_at(at), is_key) for at in parts
