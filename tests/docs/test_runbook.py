@@ -28,7 +28,7 @@ SPEAKING = (
     "runtime/_driver/loop runtime/_metrics/health runtime/_net/access_control "
     "runtime/_net/connection runtime/_net/inbound runtime/_net/outbound runtime/_peers/log_peers "
     "runtime/_recovery/recover runtime/_server/log_server runtime/_sockets/listen "
-    "state_machine/_classes/collisions"
+    "state_machine/_classes/collisions state_machine/_once/edits"
 )
 """The modules whose errors end in a node's log, or end the node. Others may warn, too."""
 
@@ -44,7 +44,7 @@ ROOMS = (
     "objects/**/*.py",
     "cli/_shell/logs.py",
 )
-LOGGING = {"warning", "error", "critical", "_warn"}
+LOGGING = {"warning", "error", "critical", "_warn", "for_log"}
 FEWEST_WORDS = 3
 """Shorter texts are parts of others, unless they are logged."""
 
@@ -75,12 +75,12 @@ def text_of(node: ast.expr | None) -> str:
 
 
 def noted_through_variables(function: ast.FunctionDef) -> Iterator[str]:
-    """The texts that this function assigns to a variable, and then passes to a `Note`."""
+    """The texts that this function assigns to a variable, and passes to `Note` or `for_log`."""
     noted: set[str] = set()
     assignments: list[tuple[str, ast.expr]] = []
     for node in ast.walk(function):
         match node:
-            case ast.Call(ast.Name("Note"), [ast.Name(variable), _, *_]):
+            case ast.Call(ast.Name("Note" | "for_log"), [ast.Name(variable), _, *_]):
                 noted.add(variable)
             case ast.Assign([ast.Name(variable)], value):
                 assignments.append((variable, value))
