@@ -306,7 +306,7 @@ class Shop(TypedStateMachine):
 def find_and_correct_a_record(shop, page):
     shop.save("shop.py", ORDERS)
     shop.start_nodes("paxos node --node A --with shop.py:Shop")
-    for call in ("place 7", "place 1042", "cancel 1042"):
+    for call in ("place 7", "place 1042", "place 1043", "cancel 1042"):
         shop.run(f"paxos call --with shop.py:Shop {call}")
     shop.run("paxos backup shop.backup")
     shop.path(ADMIN, "shop.py").unlink()  # the rest needs none of the user's code
