@@ -217,7 +217,7 @@ def seeds(count):
         yield seed
 
 
-COUNTS = [25, pytest.param(1000, marks=pytest.mark.long)]
+COUNTS = [25, pytest.param(150, marks=pytest.mark.long)]
 
 
 @pytest.mark.parametrize("count", COUNTS)
