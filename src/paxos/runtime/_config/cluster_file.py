@@ -184,7 +184,7 @@ class Cluster:
     """How long a command may run on the leader, before its call fails."""
 
     machine: str | None = None
-    """The class for the `paxos` command, such as `app.py:Shop`, relative to the cluster file."""
+    """The file and class for the `paxos` command. The path is relative to the cluster file."""
     history_bytes: int = 0
     """How much of its log a node keeps for `paxos history`, even if a snapshot covers it."""
 
