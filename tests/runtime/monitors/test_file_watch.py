@@ -28,6 +28,14 @@ from variants import first_quick
 LARGE = "x" * 250_000
 
 
+def remove_files(disk, path):
+    try:
+        disk.remove_file(path)
+    except IsADirectoryError:
+        for name in disk.names(path):
+            remove_files(disk, path / name)
+
+
 @pytest.mark.parametrize("end", first_quick(["stop", "crash"]))
 @pytest.mark.parametrize("prefix", first_quick(["snapshot", "segment", "state", ""]))
 @in_event_loop
@@ -40,7 +48,7 @@ async def test_a_node_restarts_with_all_its_data(prefix, end, caplog):
         disk = cluster._disks["A"]
         for name in disk.names(Path("/A")):
             if name.startswith(prefix):
-                disk.remove_file(Path("/A", name))
+                remove_files(disk, Path("/A", name))
         await values.set(-1, b"")
         if end == "crash":
             await asyncio.sleep(CHECK_INTERVAL)

@@ -1,6 +1,8 @@
 """A slow query of a classic machine blocks one node, and an endless one is interrupted."""
 
 import asyncio
+import inspect
+import re
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -24,6 +26,7 @@ from paxos.runtime import (
     write_cluster_file,
 )
 from paxos.runtime._config.network import SENDER, WRITE_FROM_THREAD
+from paxos.runtime._driver import interrupts
 from paxos.runtime._driver.interrupts import _is_in_query, interrupt_query
 from paxos.runtime._monitors.slow_queries import LIMIT_IN_WINDOWS, SlowQueries
 from paxos.runtime._net.connection import Connection
@@ -336,3 +339,17 @@ def test_a_slow_query_on_a_message_network_ends(tmp_path, thread_safe, seconds, 
         list(nodes)
     assert 1 <= len(REPORTING_THREADS) <= most_runs
     assert not any(network.failed_sends for network in networks.values())
+
+
+def names_in(code):
+    yield code.co_qualname
+    for inner in filter(inspect.iscode, code.co_consts):
+        yield from names_in(inner)
+
+
+def test_each_function_that_decides_about_an_interrupt_exists():
+    wanted = interrupts._CALLERS_OF_QUERIES | interrupts._READERS
+    classes = re.compile("|".join(f"class {name.partition('.')[0]}\\b" for name in wanted))
+    sources = [path.read_text("utf-8") for path in interrupts._PACKAGE.rglob("*.py")]
+    codes = [compile(source, "", "exec") for source in sources if classes.search(source)]
+    assert wanted - {name for code in codes for name in names_in(code)} == set()

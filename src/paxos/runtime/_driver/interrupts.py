@@ -10,7 +10,7 @@ from paxos._async_exceptions import current_frames, raise_in_thread
 _PACKAGE: Final = Path(paxos.__file__).parent
 
 _CALLERS_OF_QUERIES: Final = frozenset(
-    {"Executor._run_query", "MachineWithObjects.query", "MachineMethod._invoke"}
+    {"Executor._run_query", "MachineWithObjects.query", "ClassicMethod._invoke"}
 )
 """The library's functions that call a user's query, and so expect any exception."""
 
