@@ -169,3 +169,25 @@ def test_an_unfinished_snapshot_counts_as_used_space(lender):
     lender.perform(BeginFetch(lender.store.snapshot))
     lender.perform(AddPiece(0, b"snap"))
     assert lender.file_bytes == before + len(b"snap")
+
+
+def test_more_history_keeps_more_entries_within_its_size():
+    first_kept = []
+    for segments in 0, 2, 4, 1000:
+        store = opened(made())
+        append(store, 60, size=1000)
+        files = files_of(store)
+        size = segments * files.file_bytes // (len(files.segments) + 1)
+        with closing(Archive(store, kept=0)) as archive:
+            archive.history_bytes = lambda size=size: size
+            take(archive, 60)
+            assert len(files.segments) <= segments + 2  # and those that are being written
+            first_kept.append(store.first_kept)
+    assert first_kept[0] > first_kept[1] > first_kept[2] > first_kept[3] == 0
+
+
+def test_a_tight_disk_keeps_no_history(lender):
+    lender.history_bytes = lambda: 1 << 30
+    lender._is_tight = True
+    take(lender, 50)
+    assert lender.store.first_kept > 40
