@@ -97,6 +97,10 @@ def _draw_statements(operator):
     rng = operator.rng
     templates = rng.choices(STATEMENTS, k=5)
     statements = [re.sub("#", lambda _: str(rng.randrange(5)), template) for template in templates]
+    # After a foreign key has failed, this rowid depends on whether the table has any trigger.
+    for index, statement in enumerate(statements):
+        if any(earlier.startswith("insert into x_uses") for earlier in statements[:index]):
+            statements[index] = statement.replace("last_insert_rowid()", "0")
     if operator.situation & {"objects", "once"}:
         for control in rng.sample(["savepoint a", "savepoint a", "rollback to a", "release a"], 3):
             statements.insert(rng.randrange(len(statements)), control)
