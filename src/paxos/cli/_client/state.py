@@ -120,9 +120,10 @@ def _list(attributes: list[Attribute], out: Output) -> Answer:
         items = "" if each.items is None else f"{each.items:,}"
         rows.append((each.name, each.type, items, f"{each.bytes:,}"))
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    for row in rows if not out.quiet else ():
-        cells = map(format, row, map("{}{}".format, "<<>>", widths))
-        write_line("  ".join(cells))
+    formats = [f"{alignment}{width}" for alignment, width in zip("<<>>", widths, strict=True)]
+    if not out.quiet:
+        for row in rows:
+            write_line("  ".join(map(format, row, formats)))
     return OK, {"attributes": msgspec.to_builtins(attributes)}
 
 

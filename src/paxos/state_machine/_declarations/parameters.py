@@ -212,7 +212,8 @@ def _versions_used_by(value: Any) -> Iterator[int]:
     for each in values:  # grows during the loop
         cls: Any = each.__class__
         composite = composite_of(cls) if issubclass(cls, Struct) else None
-        for field in composite.fields if composite else ():
+        declared = () if composite is None else composite.fields
+        for field in declared:
             if since_in(field.annotation) > 1:
                 default = field.default if field.factory is None else field.factory()
                 if getattr(each, field.name) != default:
