@@ -169,7 +169,7 @@ def _on_begin(connection: Connection) -> None:
 
 
 def _forget_transaction(reference: ref[Connection]) -> None:
-    """Make a connection that outlives its call begin anew. This no longer undoes any row."""
+    """Reset a connection that outlives its call. This no longer undoes any row."""
     connection = reference()
     if connection is not None and connection.in_transaction():
         connection.rollback()

@@ -142,7 +142,7 @@ def _correct(machine: Any, edit: Edit, target: Found, data: bytes | None) -> byt
 
 
 def _require_effect(target: Found, wanted: bytes, new: Node | None) -> None:
-    """Refuse a value that the class would put elsewhere, or would compute anew."""
+    """Refuse a value that the class would put elsewhere, or would compute again."""
     if new is None:
         raise _other_spelling(target)
     old = _shown(target, target.node)
