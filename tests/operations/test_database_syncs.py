@@ -51,7 +51,7 @@ def test_an_edit_after_a_power_cut_does_not_change_the_rows_before_a_migration(
             await operator.deploy(operator.release)
 
     monkeypatch.setitem(ACTIONS, "procedure", Action(procedure, needs="", weight=1))
-    switches = frozenset({"sqlite", "one_node", "procedure", *tags.split()})
+    switches = frozenset({"sqlite", "once", "one_node", "procedure", *tags.split()})
     assert run_seed(0, switches, actions=1)["procedure"]
 
 
@@ -72,5 +72,5 @@ def test_a_power_cut_does_not_rerun_the_calls_from_before_a_restart(monkeypatch,
         await operator.deploy(operator.release)
 
     monkeypatch.setitem(ACTIONS, "procedure", Action(procedure, needs="", weight=1))
-    switches = frozenset({"sqlite", "one_node", "procedure"})
+    switches = frozenset({"sqlite", "once", "one_node", "procedure"})
     assert run_seed(0, switches, actions=1)["procedure"]
