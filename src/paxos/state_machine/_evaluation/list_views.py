@@ -36,7 +36,7 @@ class SequenceView(BaseView):
     An operation that must fail runs on an empty container, which raises the real error.
     """
 
-    __slots__ = ("_first", "_length", "_maxlen", "_pieces", "_starts")
+    __slots__ = ("_first", "_length", "_maxlen", "_pieces", "_starts", "_unread_from")
 
     def __init__(self, call: Reader, shape: ListShape, node: list[Node], path: Path) -> None:
         self._call = call
@@ -44,6 +44,10 @@ class SequenceView(BaseView):
         self._node = node
         self._path = path
         self._live = {}
+        self._scanned = None
+        self._unread_from = 0
+        """No run has reached this stored index."""
+
         self._lock = RLock()
         self._moves = 0
         self._scans = set()
@@ -81,36 +85,22 @@ class SequenceView(BaseView):
         number = bisect_right(self._starts, position) - 1
         return number, position - self._starts[number]
 
-    def _stored(self, index: int) -> Any:
-        if index in self._live:
-            return self._live[index]
-        item = self._shape.item
-        value = self._call.open(item, self._node[index], (*self._path, index))
-        if self._call.tracks(item):
-            self._live[index] = value
-        return value
-
-    def _values(self, piece: Piece) -> list[Any]:
+    def _values_of(self, piece: Piece) -> list[Any]:
         """Return the values of a piece. The list may be shared."""
         if isinstance(piece, list):
             return piece
-        item = self._shape.item
-        values = None
-        if not self._live or self._live.keys().isdisjoint(piece):
-            nodes = self._node[piece.start : piece.stop]
-            values = self._call.open_run(item, nodes, (self._path, piece.start))
-        if values is None:
-            return list(map(self._stored, piece))
-        if self._call.tracks(item):
-            self._live.update(zip(piece, values, strict=True))
-        return values
+        is_unread = not self._live and piece.start >= self._unread_from
+        self._unread_from = max(self._unread_from, piece.stop)
+        if is_unread:
+            return self._unread_values(piece, self._node[piece.start : piece.stop], piece.start)
+        return self._values(piece, piece.start)
 
     def _slice(self, start: int, stop: int) -> list[Any]:
         """Return the values in a valid range. The list may be shared."""
         runs: list[list[Any]] = []
         while start < stop:
             number, offset = self._locate(start)
-            runs.append(self._values(self._pieces[number][offset : offset + stop - start]))
+            runs.append(self._values_of(self._pieces[number][offset : offset + stop - start]))
             start += len(runs[-1])
         values = runs[0] if len(runs) == 1 else list(chain.from_iterable(runs))
         self._hand_out(values)
@@ -174,10 +164,11 @@ class SequenceView(BaseView):
                 return self._kind()[index]
             number, offset = self._locate(position)
             piece = self._pieces[number]
-            value = piece[offset] if isinstance(piece, list) else self._stored(piece[offset])
+            if not isinstance(piece, list):
+                return self._value(piece[offset])
             if self._call.undo is not None:
-                self._hand_out((value,))
-            return value
+                self._hand_out((piece[offset],))
+            return piece[offset]
 
     def __setitem__(self, index: Any, value: Any, /) -> None:
         with self._lock:
@@ -188,7 +179,7 @@ class SequenceView(BaseView):
                 self._assign(position, value)
 
     def _assign(self, position: int, value: Any) -> None:
-        undo = self._will_change()
+        undo = self._will_change(position)
         number, offset = self._locate(position)
         piece = self._pieces[number]
         if isinstance(piece, list):
@@ -230,9 +221,11 @@ class SequenceView(BaseView):
             if not 0 <= position < len(self):
                 return
             if step == 1:
-                yield None, self._slice(position, min(position + length, self._length))
+                stop = min(position + length, self._length)
+                yield range(position, stop), None, self._slice(position, stop)
             else:
-                yield None, self._slice(max(position + 1 - length, 0), position + 1)[::-1]
+                stop = max(position - length, -1)
+                yield range(position, stop, -1), None, self._slice(stop + 1, position + 1)[::-1]
             position += step * length
 
     def __contains__(self, value: object, /) -> bool:
@@ -292,6 +285,8 @@ class SequenceView(BaseView):
 
     def _remaining(self) -> list[int]:
         """Return the indexes in `_live` of the items that have not been removed."""
+        if self._scanned is not None:
+            self._sift(self._scanned)
         if not self._live:
             return []
         stored = [piece for piece in self._pieces if isinstance(piece, range) and piece]

@@ -13,6 +13,7 @@ from paxos.state_machine._evaluation.containers import Keyed
 from paxos.state_machine._evaluation.operators import Operand, SetOperand
 from paxos.state_machine._evaluation.shapes import encode
 from paxos.state_machine._evaluation.views import (
+    MISSING,
     BaseView,
     Locked,
     Reader,
@@ -23,8 +24,6 @@ from paxos.state_machine._evaluation.views import (
 )
 from paxos.state_machine._levels import LEVEL_2
 from paxos.state_machine._tree.nodes import Node, Path
-
-_MISSING: Final[Any] = object()
 
 _OF_COUNTER: Final = vars(Counter)
 
@@ -53,6 +52,7 @@ class MapView(BaseView):
         self._node = node
         self._path = path
         self._live = {}
+        self._scanned = None
         self._lock = RLock()
         self._moves = 0
         self._defaults = 0
@@ -100,6 +100,9 @@ class MapView(BaseView):
     def _has(self, data: bytes | None) -> bool:
         return (data in self._node and data not in self._gone) or data in self._added
 
+    def _is_stored(self, step: Any) -> bool:
+        return self._has(step)
+
     def _put(self, key: Any, value: Any, /) -> None:
         with self._lock:
             data = self._encoded(key)
@@ -114,7 +117,7 @@ class MapView(BaseView):
             self._live[data] = value
 
     def _will_put(self, data: bytes) -> None:
-        undo = self._will_change()
+        undo = self._will_change(data)
         if undo is not None:
             undo.log(partial(self._restore_live, data, self._saved_live(data)))
             if not self._has(data):
@@ -155,18 +158,6 @@ class MapView(BaseView):
         self._remove(data)
         return item
 
-    def _value(self, data: bytes) -> Any:
-        call = self._call
-        value = self._live.get(data, _MISSING)
-        if value is _MISSING:
-            item = self._shape.item
-            value = call.open(item, self._node[data], (*self._path, data))
-            if call.tracks(item):
-                self._live[data] = value
-        if call.undo is not None:
-            self._hand_out((value,))
-        return value
-
     def _encoded_keys(self, *, backward: bool) -> Iterator[bytes]:
         stored: Iterator[bytes] = reversed(self._node) if backward else iter(self._node)
         if self._gone:  # skip those at the end only once, or else draining would be quadratic
@@ -204,10 +195,9 @@ class MapView(BaseView):
             return
         for position, run in _runs_of(self._encoded_keys(backward=backward)):
             if wanted is _Wanted.KEYS:
-                yield None, self._decode_keys(run, position)
+                yield run, None, self._decode_keys(run, position)
             else:
-                keys = self._decode_keys(run, position) if wanted is _Wanted.ITEMS else None
-                yield keys, self._values(run, position, None)
+                yield self._run_of(wanted, run, position, self._values(run, position))
 
     def _stored_runs(self, wanted: _Wanted) -> Iterator[Run]:
         """The fastest scan, of an unchanged map. It looks up no key, and may not even read one."""
@@ -215,29 +205,23 @@ class MapView(BaseView):
         stored_keys: Iterator[bytes] = iter(self._node)
         for position, nodes in _runs_of(iter(self._node.values())):
             if wanted is _Wanted.VALUES and not is_tracked:
-                values = self._call.open_run(self._shape.item, nodes, (self._path, position))
-                yield None, values or []
+                yield (), None, self._unread_values((), nodes, position)
                 continue
             run = list(islice(stored_keys, len(nodes)))
-            keys = self._decode_keys(run, position) if wanted is _Wanted.ITEMS else None
-            has_read_others = len(self._live) > position
-            yield keys, self._values(run, position, None if has_read_others else nodes)
+            was_read = len(self._live) + (0 if self._scanned is None else self._scanned.count)
+            if was_read > position:  # not only by this scan
+                values = self._values(run, position)
+            else:
+                values = self._unread_values(run, nodes, position)
+            yield self._run_of(wanted, run, position, values)
+
+    def _run_of(self, wanted: _Wanted, run: list[bytes], position: int, values: list[Any]) -> Run:
+        self._hand_out(values)
+        keys = self._decode_keys(run, position) if wanted is _Wanted.ITEMS else None
+        return run, keys, values
 
     def _decode_keys(self, run: list[bytes], position: int) -> list[Any]:
         return self._call.open_run(self._shape.key, run, (self._path, position)) or []
-
-    def _values(self, run: list[bytes], position: int, nodes: list[Node] | None) -> list[Any]:
-        """Return the values of these keys. Pass their `nodes` only if none of them is live."""
-        item = self._shape.item
-        if nodes is None and self._live.keys().isdisjoint(run):
-            nodes = list(map(self._node.__getitem__, run))
-        values = nodes and self._call.open_run(item, nodes, (self._path, position))
-        if not values:
-            return list(map(self._value, run))
-        if self._call.tracks(item):
-            self._live.update(zip(run, values, strict=True))
-            self._hand_out(values)
-        return values
 
     def _rest(self, wanted: _Wanted, moves: int, start: int, *, backward: bool) -> Iterator[Any]:
         decode_key = self._shape.key.decode
@@ -273,9 +257,13 @@ class MapView(BaseView):
 
     def _touched(self) -> Iterable[Any]:
         self._read_all()
+        if self._scanned is not None:
+            self._sift(self._scanned)
         return self._live.values()
 
     def _write(self, writer: Writer, path: Path) -> None:
+        if self._scanned is not None:
+            self._sift(self._scanned)
         item = self._shape.item
         node = self._node
         added = self._added
@@ -322,21 +310,21 @@ class DictView(MapView, kind=dict):
 
     def setdefault(self, key: Any, default: Any = None, /) -> Any:
         with self._lock:
-            value = self.get(key, _MISSING)
-            if value is _MISSING:
+            value = self.get(key, MISSING)
+            if value is MISSING:
                 self._put(key, default)
                 self._defaults += 1
                 return default
             return value
 
-    def pop(self, key: Any, default: Any = _MISSING, /) -> Any:
+    def pop(self, key: Any, default: Any = MISSING, /) -> Any:
         with self._lock:
             data = self._encoded(key)
             if self._has(data):
                 value = self._value(data)
                 self._remove(data)
                 return value
-        if default is _MISSING:
+        if default is MISSING:
             raise KeyError(key)
         return default
 

@@ -132,6 +132,12 @@ class CompositeShape(Shape):
             self.has_extras or model.__pydantic_post_init__ or model.__pydantic_root_model__
         )
 
+    def are_ordinary(self, records: list[Any]) -> bool:
+        """Whether all of these have this very class, and no attribute that it does not declare."""
+        if not {self.kind}.issuperset(map(type, records)):
+            return False
+        return not self._has_dict or self._attributes >= set[str]().union(*map(vars, records))
+
     def may_be(self, node: Node) -> bool:
         if isinstance(node, bytes) or isinstance(node, list) != self.description.is_positional:
             return False

@@ -13,7 +13,7 @@ from _thread import RLock
 from collections import Counter
 from collections.abc import Callable, Generator, Hashable, Iterator, Sequence
 from copy import deepcopy
-from itertools import chain
+from itertools import chain, filterfalse
 from operator import getitem, length_hint
 from sys import _getframe  # pyright: ignore[reportPrivateUsage] - Python documents it
 from types import FrameType
@@ -22,12 +22,18 @@ from typing import Any, Final, NoReturn, Protocol, Self
 from paxos.errors import MisuseError
 from paxos.state_machine._evaluation.costs import is_in_library, report_decoding
 from paxos.state_machine._evaluation.operators import Operand, real
+from paxos.state_machine._evaluation.scanned import Scanned
 from paxos.state_machine._evaluation.shapes import Shape
 from paxos.state_machine._evaluation.undo import Undo
 from paxos.state_machine._tree.nodes import Node, Path
 
-type Run = tuple[list[Any] | None, list[Any]]
-"""Some keys, if a loop wants pairs, and their values. The lists may be shared."""
+type Run = tuple[Sequence[Any], list[Any] | None, list[Any]]
+"""The places of some items if they are known, their keys if a loop wants pairs, and their values.
+
+A place is an encoded key, or a position. The lists may be shared.
+"""
+
+MISSING: Final[Any] = object()
 
 MAX_RUN: Final = 1024
 """A scan decodes runs that grow to this length, so that a single `next` is cheap, too."""
@@ -99,17 +105,24 @@ _ENDED: Final[Any] = _Ended()
 class _Scan:
     """A loop that reads runs of values at the speed of C, until the view changes."""
 
-    __slots__ = ("is_interrupted", "values", "was_read")
+    __slots__ = ("is_interrupted", "places", "values", "was_read")
 
     def __init__(self) -> None:
+        self.places: Sequence[Any] = ()
         self.values: Iterator[Any] = iter(())
         self.was_read = 0
         self.is_interrupted = False
 
-    def begin(self, keys: list[Any] | None, values: list[Any]) -> Iterator[Any]:
+    def begin(self, run: Run) -> Iterator[Any]:
+        self.places, keys, values = run
         self.values = iter(values)
         self.was_read += len(values)
         return self.values if keys is None else zip(keys, self.values, strict=False)
+
+    def is_at(self, place: object) -> bool:
+        """Whether the item that the loop has read last is there."""
+        index = len(self.places) - length_hint(self.values) - 1
+        return index >= 0 and self.places[index] == place
 
     def interrupt(self) -> None:
         """End the run here, so that the loop returns to the view."""
@@ -146,7 +159,17 @@ class _Probe:
 class BaseView(Operand):
     """Never changes its node. Each member is private, because the user's code holds the view."""
 
-    __slots__ = ("_call", "_live", "_lock", "_moves", "_node", "_path", "_scans", "_shape")
+    __slots__ = (
+        "_call",
+        "_live",
+        "_lock",
+        "_moves",
+        "_node",
+        "_path",
+        "_scanned",
+        "_scans",
+        "_shape",
+    )
 
     _call: Reader
     _shape: Any
@@ -155,6 +178,9 @@ class BaseView(Operand):
 
     _live: dict[Any, Any]
     """The values that were assigned, or that may change, by their encoded key or stored index."""
+
+    _scanned: Scanned | None
+    """Further values that may change, which were decoded in runs. `_live` overrides them."""
 
     _lock: RLock
     """Makes each operation atomic, as it is in a real container, for the threads of one call."""
@@ -188,13 +214,16 @@ class BaseView(Operand):
         """Make this view unusable, and release its items."""
         if self._scans:
             self._interrupt_scans()
-        self._call = self._node = self._live = _ENDED
+        self._call = self._node = self._live = self._scanned = _ENDED
 
-    def _will_change(self) -> Undo | None:
-        """Prepare for a change. Return the log that needs its inverse, if there is one."""
+    def _will_change(self, assigned: object = None) -> Undo | None:
+        """Prepare for a change. Return the log that needs its inverse, if there is one.
+
+        If the change only assigns one item, pass its place: a loop that is there can go on.
+        """
         undo = self._call.undo
         if self._scans:
-            self._interrupt_scans()
+            self._interrupt_scans(assigned)
         return undo if undo is not None and undo.is_active else None
 
     def _loop(self, iterators: Iterator[Iterator[Any]]) -> Iterator[Any]:
@@ -210,17 +239,18 @@ class BaseView(Operand):
                 run = next(runs, None)
                 if run is None:
                     return None
-                values = scan.begin(*run)
+                values = scan.begin(run)
                 while length_hint(scan.values):
                     yield values
             return scan.was_read
         finally:
             self._scans.discard(scan)
 
-    def _interrupt_scans(self) -> None:
+    def _interrupt_scans(self, assigned: object = None) -> None:
         for scan in list(self._scans):
-            scan.interrupt()
-        self._scans.clear()
+            if not scan.is_at(assigned):
+                scan.interrupt()
+                self._scans.discard(scan)
 
     def _check_unmoved(self, moves: int) -> None:
         """Only the real container knows what a loop sees after such a change."""
@@ -228,6 +258,59 @@ class BaseView(Operand):
         if self._moves != moves:
             self._fall_back()
             raise RuntimeError(f"{self._kind.__name__} changed during iteration")
+
+    def _value(self, step: Any) -> Any:
+        """Return the value of an item, by its encoded key or stored index."""
+        call = self._call
+        value = self._live.get(step, MISSING)
+        if value is MISSING and self._scanned is not None:
+            value = self._scanned.by_step().get(step, MISSING)
+        if value is MISSING:
+            item = self._shape.item
+            value = call.open(item, self._node[step], (*self._path, step))
+            if call.tracks(item):
+                self._live[step] = value
+        if call.undo is not None:
+            self._hand_out((value,))
+        return value
+
+    def _values(self, steps: Sequence[Any], position: int) -> list[Any]:
+        """Return the values of many items. The list may be shared."""
+        scanned = {} if self._scanned is None else self._scanned.by_step()
+        unread = list(
+            filterfalse(self._live.__contains__, filterfalse(scanned.__contains__, steps))
+        )
+        nodes = list(map(self._node.__getitem__, unread))
+        values = self._unread_values(unread, nodes, position) if unread else []
+        if len(unread) == len(steps):
+            return values
+        stored = map(dict(zip(unread, values, strict=True)).get, steps, map(scanned.get, steps))
+        return list(map(self._live.get, steps, stored))
+
+    def _unread_values(self, steps: Sequence[Any], nodes: list[Node], position: int) -> list[Any]:
+        """Like `_values`, but faster, for items that the call has neither read nor assigned."""
+        call = self._call
+        item = self._shape.item
+        values = call.open_run(item, nodes, (self._path, position))
+        if values is None:
+            return list(map(self._value, steps))
+        if call.tracks(item):
+            if self._scanned is None:
+                self._scanned = Scanned(item, is_command=call.is_command)
+            self._scanned.add(steps, values)
+        return values
+
+    def _sift(self, scanned: Scanned) -> None:
+        """After the call, make the scanned values live that it has touched, and drop the others."""
+        self._interrupt_scans()
+        for step, value in scanned.touched():
+            if step not in self._live and self._is_stored(step):
+                self._live[step] = value
+        self._scanned = None
+
+    def _is_stored(self, step: Any) -> bool:
+        """Whether `_live` may have this step, although the call has not assigned it."""
+        return True
 
     def _hand_out(self, values: Sequence[Any]) -> None:
         undo = self._call.undo
