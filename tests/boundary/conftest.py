@@ -14,7 +14,7 @@ from runtime.loopback import free_addresses
 MEMBERS = dict.fromkeys(["shop", "lagging", "tally", "stamps", "objects"], "ABC") | {"alone": "A"}
 
 
-def write_with_old_release(root, clusters, program):
+def write_with_old_release(root, clusters, program, release="0.11.0"):
     """Yield the root, once the program has filled a directory for each cluster."""
     with ExitStack() as stack:
         for name, members in clusters.items():
@@ -25,7 +25,7 @@ def write_with_old_release(root, clusters, program):
             )
             (root / name).mkdir()
             write_cluster_file(root / name / "cluster.toml", cluster)
-        result = run_old_release("write", root, program)
+        result = run_old_release("write", root, program, release)
         assert result.returncode == 0, result.stderr
         yield root
 

@@ -21,9 +21,9 @@ TESTS = Path(__file__).parents[1]
 TIMING = Timing(interval=0.05, window=1.0, backoff=0.05)
 
 
-def run_old_release(action, root, program="write_old_data"):
-    """Run a program of this directory with release 0.11.0."""
-    path = os.pathsep.join([str(source_of("0.11.0")), str(TESTS)])
+def run_old_release(action, root, program="write_old_data", release="0.11.0"):
+    """Run a program of this directory with an earlier release."""
+    path = os.pathsep.join([str(source_of(release)), str(TESTS)])
     command = [sys.executable, "-m", f"boundary.{program}", action, str(root)]
     environment = os.environ | {"PYTHONPATH": path}
     return subprocess.run(

@@ -17,6 +17,8 @@ Current code calls this package only at the places below. The import contract `h
     sqlite              the rules for the SQL of an old call      by `SQLiteStorage`, when the log
                                                                   has a call or a script to run
     call_receipts       the results that a database has stored    by `Receipts`, as a base class
+    removed_apply       the check for calls that an override of   by the check of a replay, and by
+                        `apply` was to run on a database          the executor before an old call
     logged_migrations   scripts that every node has run           when an entry has scripts
     objects             earlier versions of the shared objects    by `Objects`, as a base class,
                                                                   and for the flag of a new lease

@@ -141,6 +141,11 @@ class CallReceipts:
                     apply(b"")
 
     @property
+    def calls_ahead(self) -> int:
+        """How many of the next calls the storage already contains."""
+        return self._stored - self.applied
+
+    @property
     def is_commit_due(self) -> bool:
         """Whether the open transaction is large enough."""
         return self._unsaved_bytes >= COMMIT_BYTES and self.trust.may.commit

@@ -102,6 +102,12 @@ def handles_in(first_run: FirstRun) -> tuple[str, ...]:
     return (*(stored or ()), *(code.effects or ()))
 
 
+def has_overridden_apply(first_run: FirstRun) -> bool:
+    """Whether the last class is known to have had its own `apply`, which hides its commands."""
+    code = first_run.code
+    return code is not None and not code.signatures and not code.schema
+
+
 _encode = msgpack.Encoder().encode
 _verdict_of = attrgetter("verdict")
 _headers = msgpack_decoder(Header)

@@ -10,14 +10,24 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from paxos._engine.divergence.findings import MAX_NAMES, REPLAY_MANUAL, Difference, unique
-from paxos._engine.divergence.first_run import Code, FirstRun, Page, Result, Sample, result_of
+from paxos._engine.divergence.first_run import (
+    Code,
+    FirstRun,
+    Page,
+    Result,
+    Sample,
+    has_overridden_apply,
+    result_of,
+)
 from paxos._engine.divergence.unsaved import UnsavedResults
+from paxos._history.removed_apply import ROWS_OF_APPLY, RemovedApply, RemovedApplyError
 from paxos.errors import FaultError
 from paxos.log.entries import Commands, Entry
 from paxos.state_machine._calls.composite import OBJECTS, OWN, Composite, components_of, own_machine
 from paxos.state_machine._calls.markers import ACKNOWLEDGMENT
 from paxos.state_machine._calls.sessions import Outcome, Verdict
 from paxos.state_machine._declarations.effects import effect_attributes
+from paxos.state_machine._disk.machine import DiskStateMachine
 from paxos.state_machine._disk.stored import has_run_commands, is_ahead, rows_of
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._evaluation.gaps import release_schema
@@ -145,6 +155,9 @@ class ReplayCheck:
         self._is_state_in_doubt = False
         """Whether the recorded samples must stay, so that the old code can match them again."""
 
+        has_database = isinstance(own_machine(replica.machine), DiskStateMachine)
+        if has_database and has_overridden_apply(first_run):
+            executor_of(replica).removed_apply = RemovedApply(logged, self._on_removed_apply)
         self.skip_to(logged.start)
         if self._earlier is not None and self._earlier.first < logged.start:
             self.difference = self._earlier  # a snapshot has made it permanent
@@ -256,6 +269,13 @@ class ReplayCheck:
             name = name_of_call(call)
             if not self._was_rolled_back(name):
                 self._check_signature(name, slot, f"in slot {slot}")
+
+    def _on_removed_apply(self) -> None:
+        if not self._accepts_changes:
+            raise RemovedApplyError
+        executor_of(self._replica).removed_apply = None
+        slot = self._replica.applied_below
+        self._report(Difference(slot, slot, attributes=(ROWS_OF_APPLY,)))
 
     def _was_rolled_back(self, name: str) -> bool:
         """Whether the class that ran last had changed this command in a version above this one.
@@ -406,6 +426,8 @@ class ReplayCheck:
         """Return what has not been saved yet."""
         if self.doubtful:
             return self._unsaved.take(None, self.difference)
+        if executor_of(self._replica).removed_apply is not None and not self._has_records:
+            return self._unsaved.take(self._old_code, self.difference)  # a restart must know, too
         if self.difference is None:
             self._accepted_code = self._code
         accepted = self._accepted_code

@@ -161,6 +161,10 @@ class CheckedReplay:
             if isinstance(vote, Proposal):
                 check.check_vote(slot, vote.value)
         check.check_code()
+        if (removed_apply := executor_of(self._replica).removed_apply) is not None:
+            unapplied = state.votes[self._replica.applied_below - state.first :]
+            entries = [vote.value for vote in unapplied if isinstance(vote, Proposal)]
+            removed_apply.check_votes(self._replica.machine, entries)
         files_of(self._store).upgrade_format()
         for name, where in check.doubtful.items():
             log.warning(

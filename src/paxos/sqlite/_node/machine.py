@@ -73,8 +73,8 @@ class SQLiteStateMachine(DiskStateMachine):
             if getattr(cls, method) is not getattr(SQLiteStateMachine, method):
                 raise MisuseError(
                     f"{name} overrides `{method}`, but an SQLiteStateMachine runs on the leader "
-                    "only: remove or rename it. If it wrote any data, follow the changelog's "
-                    f"upgrade steps, or that data may be lost. {_UPGRADE}"
+                    "only: remove or rename it. If it wrote any data, first follow the "
+                    f"changelog's upgrade steps. {_UPGRADE}"
                 )
 
     def __with_objects__(self) -> StateMachine:

@@ -14,6 +14,7 @@ from typing import Final, NoReturn, Protocol
 
 from paxos._history.heap_checks import AMBIGUOUS, AmbiguousCommandError, is_ambiguous
 from paxos._history.logged_migrations import apply_migrations
+from paxos._history.removed_apply import RemovedApply
 from paxos._history.rules import caches_large_results, has_revised_rules
 from paxos._history.running_rules import hosts_machines, runs_commands
 from paxos.codec._decision import MAX_VALUE_BYTES
@@ -152,6 +153,7 @@ class Executor[M: StateMachine]:
         self.accepts_rows_below = 0
         """The SQL of earlier slots may write other rows than their records say."""
 
+        self.removed_apply: RemovedApply | None = None
         self.sessions = Sessions(limits)
         self.supported_level = NEWEST_LEVEL
         """The highest format level that this node may apply."""
@@ -289,6 +291,8 @@ class Executor[M: StateMachine]:
         is_own = not is_for_objects(request.command) and recorded_of(self.machine) is None
         if is_own and not self.sessions.is_settled(request.session, request.sequence):
             self._require_replay()
+            if self.removed_apply is not None:
+                self.removed_apply.check_call(self.machine)
         return self.sessions.apply(request, run, is_exempt)
 
     def _require_replay(self) -> None:
@@ -302,6 +306,8 @@ class Executor[M: StateMachine]:
             return True
         while machine.objects.due_calls and (command := machine.take_due()) is not None:
             self._require_replay()
+            if self.removed_apply is not None:
+                self.removed_apply.check_timer(self.machine, self._slot)
             outcome = self._run_timer(command)
             if self.trail is not None:
                 self.trail.add_timer(FiredTimer(machine.describe_taken(), command))
