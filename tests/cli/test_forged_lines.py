@@ -135,4 +135,5 @@ def test_no_command_and_no_log_of_a_real_node_has_a_forged_line(tmp_path, monkey
         texts["log"] = hosts.log_of("A")
     assert not {name: lines for name, text in texts.items() if (lines := forged_lines(text))}
     quoting = {name for name, text in texts.items() if "x\\nforged" in text}
-    assert quoting >= {"reject", "look", "get", "locks", "objects list", "timers", "log"}
+    assert quoting >= {"reject", "look", "get", "locks", "objects list", "timers"}
+    assert "forged" not in texts["log"]
