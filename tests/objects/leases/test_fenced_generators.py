@@ -119,7 +119,7 @@ def test_each_write_is_refused_unless_it_opts_out(cluster, write):
     generator = directly(cluster)
     step(generator)
     take_away(cluster)
-    with pytest.raises(LockLostError, match="A generator holds it"):
+    with pytest.raises(LockLostError, match="has left it open"):
         WRITES[write](cluster)
     assert contents(cluster) == before
     WRITES[write](cluster, holding=False)

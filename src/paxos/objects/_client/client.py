@@ -161,7 +161,7 @@ class ObjectClient:
                 await self.call_timeout()
             timeout = DEFAULT_TIMEOUT
         timeout = timeout or ONE_TRY_TIMEOUT
-        if holding is None and (SCOPES.get() or self.locks.fencing.in_generators):
+        if holding is None and (SCOPES.get() or self.locks.fencing.with_callers):
             return await self.locks.send_fenced(partial(self._call, call, timeout))
         return await self._call(call, timeout, holding)
 
@@ -301,7 +301,7 @@ class ObjectClient:
         guarded: Call[Any]
         if holding is not None:
             guarded = _guarded(call, holding)
-        elif SCOPES.get() or self.locks.fencing.in_generators:
+        elif SCOPES.get() or self.locks.fencing.with_callers:
             send = partial(self.change, call, sized_as=sized_as, timeout=timeout, on_late=on_late)
             return await self.locks.send_fenced(send)
         else:
@@ -433,7 +433,7 @@ class ObjectClient:
         holding: Guard,
     ) -> R:
         """Send a write whose turn it is. If a key that it keeps has lapsed, restore that first."""
-        if holding is None and (SCOPES.get() or self.locks.fencing.in_generators):
+        if holding is None and (SCOPES.get() or self.locks.fencing.with_callers):
             send = partial(self._send_overwrite, overwrite, call, sized_as, deadline)
             return await self.locks.send_fenced(send)
         lease = self.locks.lease

@@ -1,7 +1,7 @@
 """The locks that fence a write by default. No I/O, so the simulator runs these rules.
 
 A write depends on the blocks and handles of its context. If there is none, it depends on those that
-a generator holds open. It carries their tokens, and the log checks them.
+a generator or a pool's job has left open. It carries their tokens, and the log checks them.
 """
 
 import weakref
@@ -13,7 +13,7 @@ from types import FrameType
 from typing import Any, ClassVar, Final, NamedTuple, TypeAlias
 
 from paxos.errors import MisuseError
-from paxos.objects._client.generators import Caller, calling_generators
+from paxos.objects._client.callers import Caller, callers_of
 from paxos.objects._client.names import stored_text
 from paxos.objects._leases.lease_requests import LockRequest
 from paxos.objects._leases.lock_handle import HeldLock, Holding, LockLostError
@@ -177,8 +177,9 @@ class FencedWrite:
         error = fence.held.lost()
         if self._is_outside:
             error.add_note(
-                "A generator holds it, which fences this client's writes from outside any block. "
-                "If this write does not need the lock, pass `holding=False`."
+                "A generator or a pool's job has left it open, which fences this client's writes "
+                "from outside any block. If this write does not need the lock, pass "
+                "`holding=False`."
             )
         elif fence.handle is not None and fence.stage is not Stage.ENDED:
             error.add_note("It came from `acquire`: release it before you write again.")
@@ -192,8 +193,8 @@ class Fencing:
 
     def __init__(self) -> None:
         self.is_closed = False
-        self.in_generators: dict[Scope, list[Caller]] = {}
-        """The scopes that were entered with a generator on the stack."""
+        self.with_callers: dict[Scope, list[Caller]] = {}
+        """The scopes that were entered with a generator or a pool's job on the stack."""
 
     def enter(
         self, new: Scope, outer: tuple[Scope, ...], caller: FrameType | None
@@ -206,9 +207,9 @@ class Fencing:
             # Inherited scopes, and those whose exit was interrupted, must not pile up.
             elif not (scope.fence.is_void or scope.fence.owner.is_closed):
                 kept.append(scope)
-        if generators := calling_generators(caller):
+        if callers := callers_of(caller):
             self._forget_ended()
-            self.in_generators[new] = generators
+            self.with_callers[new] = callers
         return *kept, new
 
     def _replaces(self, new: Fence, scope: Scope) -> bool:
@@ -219,37 +220,38 @@ class Fencing:
 
     def forget(self, scope: Scope) -> None:
         """Stop fencing the writes of other contexts with a scope."""
-        self.in_generators.pop(scope, None)
+        self.with_callers.pop(scope, None)
 
     def _forget_ended(self) -> None:
-        for scope, generators in self.in_generators.copy().items():
-            have_finished = all(generator.has_finished for generator in generators)
+        for scope, callers in self.with_callers.copy().items():
+            have_finished = all(caller.has_finished for caller in callers)
             if have_finished or scope.is_left or scope.fence.is_released:
                 self.forget(scope)
 
     def begin_write(self) -> FencedWrite:
         """Return the fences of a write that the current context starts now."""
-        self._forget_ended()  # first, because that may free a handle
+        held_open = self._held_open()  # first, because that may free a handle
         scopes = current_scopes()
         own = [scope.fence for scope in scopes if scope.fence.owner is self]
         own = [fence for fence in own if not fence.is_void]
         if own or _EXEMPT in scopes:
             return self.write_class(own)
-        return self.write_class(self._held_open(), is_outside=True)
+        return self.write_class(held_open, is_outside=True)
 
     def _held_open(self) -> list[Fence]:
-        """Return the locks of generators, except those that are being released intact."""
-        fences: list[Fence] = []
-        for scope, generators in self.in_generators.copy().items():
-            fence = scope.fence
-            is_in_force = fence.stage is Stage.HELD or fence.is_lost
-            if is_in_force and any(generator.has_moved_on for generator in generators):
-                fences.append(fence)
-        return fences
+        """Return the locks that were left open, except those that are being released intact."""
+        left_open = [
+            scope
+            for scope, callers in self.with_callers.copy().items()
+            if any(caller.has_moved_on for caller in callers)
+        ]
+        self._forget_ended()
+        fences = (scope.fence for scope in left_open if scope in self.with_callers)
+        return [fence for fence in fences if fence.stage is Stage.HELD or fence.is_lost]
 
 
 _EXEMPT: Final = Scope(Fence(Fencing(), LockRequest("", Objects.token_of.call, 0), HeldLock("", 0)))
-"""A block of no client. Code in it is not outside any block, so no generator fences it."""
+"""A block of no client. Code in it is not outside any block, so no open lock fences it."""
 
 
 def current_scopes() -> tuple[Scope, ...]:

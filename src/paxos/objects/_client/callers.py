@@ -1,21 +1,27 @@
-"""Finds the generators that may yield inside a lock's block, and so hold it open for other code.
+"""Finds the callers of a lock that may hold it open for other code.
 
-A framework may run each step of such a generator in another context, which no context variable
-reaches. Python has no hook for a yield, so this reads the positions of frames.
+A generator may yield inside its block, and a pool's job may return its handle. The code that goes
+on then has another context, which no context variable reaches. Python has no hook for a yield or
+a return, so this reads frames.
 """
 
 import dis
 from collections.abc import Iterator
 from functools import lru_cache
-from inspect import CO_ASYNC_GENERATOR, CO_GENERATOR
+from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from types import CodeType, FrameType
 from typing import Final, NamedTuple
 
 _AFTER_A_YIELD: Final = (1, 2)
 """The two lowest bits of the argument of `RESUME`, after `yield` and `yield from`."""
 
+_POOLS: Final = {"concurrent.futures.thread", "anyio._backends._asyncio", "trio._threads"}
+"""The modules that run a blocking function on a thread for asynchronous code."""
 
-class Caller(NamedTuple):
+type Caller = CallingGenerator | CallingJob
+
+
+class CallingGenerator(NamedTuple):
     """A generator that was on the stack when a lock was taken."""
 
     frame: FrameType
@@ -35,16 +41,45 @@ class Caller(NamedTuple):
         return not self.has_finished and self.frame.f_lasti not in self.call
 
 
-def calling_generators(frame: FrameType | None) -> list[Caller]:
-    """Return the generators, from this frame outward, that may yield while the lock is held."""
+class CallingJob:
+    """The job of a thread pool in which a lock was taken."""
+
+    has_finished: Final = False
+    """Whoever has its result may hold the lock for any time."""
+
+    def __init__(self, frame: FrameType) -> None:
+        self._frame: FrameType | None = frame
+
+    @property
+    def has_moved_on(self) -> bool:
+        """Whether the job has ended. If so, this frees its variables. Thread-safe."""
+        if (frame := self._frame) is not None:
+            try:
+                frame.clear()
+            except RuntimeError:  # it is still running
+                return False
+            self._frame = None
+        return True
+
+
+def callers_of(frame: FrameType | None) -> list[Caller]:
+    """Return the callers, from this frame outward, that may move on while the lock is held."""
     callers: list[Caller] = []
     while frame is not None:
         if frame.f_code.co_flags & (CO_GENERATOR | CO_ASYNC_GENERATOR):
             call = _call_before_a_yield(frame.f_code, frame.f_lasti)
             if call is not None:
-                callers.append(Caller(frame, call))
+                callers.append(CallingGenerator(frame, call))
+        elif _is_job(frame):
+            return callers or [CallingJob(frame)]
         frame = frame.f_back
     return callers
+
+
+def _is_job(frame: FrameType) -> bool:
+    is_function = not frame.f_code.co_flags & CO_COROUTINE
+    outer = frame.f_back
+    return is_function and outer is not None and outer.f_globals.get("__name__") in _POOLS
 
 
 @lru_cache(maxsize=256)
