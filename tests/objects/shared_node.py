@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import aclosing
+from functools import partial
 from typing import Any
 
 import pytest
@@ -56,16 +57,16 @@ def after_read(
 ) -> None:
     """Run `action` with the async client, between its next such query and whatever follows."""
     client = cluster._inner
-    read = client.read
 
-    async def read_and_act(call: Any, **options: Any) -> Any:
-        result = await read(call, **options)
+    async def read_and_act(read: Any, call: Any, *arguments: Any, **options: Any) -> Any:
+        result = await read(call, *arguments, **options)
         if call.name == query.name:
-            del client.read
+            del client.read, client.read_when_changed
             await action(client)
         return result
 
-    client.read = read_and_act
+    client.read = partial(read_and_act, client.read)
+    client.read_when_changed = partial(read_and_act, client.read_when_changed)
 
 
 def record_commands(cluster: ObjectCluster) -> list[bytes]:

@@ -22,6 +22,9 @@ SEEDS = range(FIRST_SEED, FIRST_SEED + 200)
 ENOUGH_FAILURES = 10
 """A measurement of the share ends after this many failures."""
 
+SEARCHED_LIKE = {"unconfirmed-polls-end": "watches-follow"}
+"""The rules that need the runs of another invariant than their own."""
+
 
 @cache
 def seeds_for(invariant):
@@ -47,7 +50,8 @@ def invariants_of(rule_id):
 def is_caught(rule_id):
     """Whether one of the seeds violates an invariant that the rule names."""
     options = LogSimOptions(breaks=rule_id)
-    violations = (simulate(seed, options).broken for seed in seeds_for(rule_of(rule_id).breaks))
+    seeds = seeds_for(SEARCHED_LIKE.get(rule_id, rule_of(rule_id).breaks))
+    violations = (simulate(seed, options).broken for seed in seeds)
     return any(broken.invariant in invariants_of(rule_id) for broken in violations if broken)
 
 

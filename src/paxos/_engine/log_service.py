@@ -769,8 +769,7 @@ class LogService[M: StateMachine]:
     def _redirect_overdue_queries(self) -> None:
         """Send queries to the leader if this node is too far behind. It may never catch up."""
         timeout = self.node.heartbeats.timeout
-        for query in self._reads.withdraw_overdue(self._may_redirect, timeout, self._now):
-            self._reply(query.client, self._not_leader(query.number))
+        self._redirect(self._reads.withdraw_overdue(self._may_redirect, timeout, self._now))
 
     def _must_defer(self, envelope: Envelope[LogMessage[bytes]]) -> bool:
         """Whether to hold back a peer's entries, until this node has applied the earlier ones.
@@ -898,7 +897,7 @@ class LogService[M: StateMachine]:
             case Submit() | Ask() | Poll() | AskAppliedBelow() if self._disks.is_outdated:
                 self._reply(client, self._not_leader(call.number))
             case Poll():
-                self._ask(Query(client, call.number, call.query, call))
+                self._poll(client, call)
             case AskAppliedBelow():
                 self._ask(Query(client, call.number, b"", call))
             case AskLogStatus(number):
@@ -986,6 +985,14 @@ class LogService[M: StateMachine]:
             self._requests.answer_at(0, query)
         else:
             self._reading.waiting.append(query)
+
+    def _poll(self, client: Client, call: Poll) -> None:
+        # After a pause of its process, a leader may get a call before the tick that deposes it.
+        has_quorum = self.leads and self._now < self.node.heartbeats.waits_until
+        if has_quorum and self._reads.is_optional_for(call):
+            self._requests.answer(Query(client, call.number, call.query, call, is_stale=True))
+        else:
+            self._ask(Query(client, call.number, call.query, call))
 
     def _activate(self, client: Client, call: AskToActivate) -> None:
         """Activate a version only if all nodes support it, because older code would stop."""
@@ -1104,7 +1111,13 @@ class LogService[M: StateMachine]:
         self._redirect_queries()
 
     def _redirect_queries(self) -> None:
-        for query in self._reads.withdraw_all():
+        self._redirect(self._reads.withdraw_all())
+
+    def _redirect_unconfirmed_polls(self) -> None:
+        self._redirect(self._requests.polls.withdraw_unconfirmed())
+
+    def _redirect(self, queries: list[Query]) -> None:
+        for query in queries:
             self._reply(query.client, self._not_leader(query.number))
 
     # Inputs and events of the log.
@@ -1223,8 +1236,7 @@ class LogService[M: StateMachine]:
             case ReadReady(number, slot):
                 self._reads.confirmed(number, slot, self._now)
             case ReadFailed(number):
-                for query in self._reads.failed(number):
-                    self._reply(query.client, self._not_leader(query.number))
+                self._redirect(self._reads.failed(number))
             case CommandsRefused(commands):
                 self.stats.gave_up()
                 self._admission.interrupted()
@@ -1278,6 +1290,7 @@ class LogService[M: StateMachine]:
         self._admission.admit_all()
         self._requests.give_up_all(Unclear, but=self._proposing.waiting)
         self._members.give_up(Unclear, self._not_leader)
+        self._redirect_unconfirmed_polls()
         self._leader_transfer.end()
 
     def _tick(self) -> None:

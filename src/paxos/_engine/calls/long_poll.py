@@ -5,6 +5,9 @@ soon as the result differs. After a short timeout it replies "unchanged", and th
 again. Each poll starts as a linearizable read, which needs the leader, so a partitioned node cannot
 keep reporting "unchanged". A node with many polls lets them last longer: see `poll_timeouts`.
 
+A leader skips that read for a short poll whose result may be stale. It ends such a poll when it
+steps down, which is at most one election timeout after it was cut off.
+
 A machine that implements `Topics` declares what each query depends on, and the query is rerun only
 when one of those topics changes. The queries of a class whose log has records run in jobs, when
 something changes that they have read: see `class_queries`. Other queries are rerun after every
@@ -110,6 +113,10 @@ class Topics(ABC):
         """
         return False
 
+    def may_be_stale(self, query: bytes) -> bool:
+        """Whether an outdated result of a poll only delays its client, and never misleads it."""
+        return False
+
 
 class Touched:
     """Collects the topics that have changed, up to a limit."""
@@ -144,6 +151,7 @@ class Query(NamedTuple):
     """Its request, unless that is an ordinary `Ask`."""
 
     is_stale: bool = False
+    """Whether it runs without a read point."""
 
 
 @dataclass(slots=True)
@@ -445,6 +453,11 @@ class LongPolls:
     def withdraw(self) -> list[Query]:
         """Remove and return all pending polls."""
         return [self._remove(ticket).query for ticket in [*self._waiting]]
+
+    def withdraw_unconfirmed(self) -> list[Query]:
+        """Remove and return the pending polls that have skipped their read."""
+        tickets = [ticket for ticket, waiting in self._waiting.items() if waiting.query.is_stale]
+        return [self._remove(ticket).query for ticket in tickets]
 
     def _set_deadlines(self, short_poll: float, now: float) -> None:
         for ticket in self._new:

@@ -7,9 +7,11 @@ from collections.abc import Callable, Iterator
 from itertools import chain
 from typing import NamedTuple
 
-from paxos._engine.calls.long_poll import Query
+from paxos._engine.calls.long_poll import Query, Topics
 from paxos._engine.calls.requests import Batcher, PendingRequests
 from paxos._engine.events import Client
+from paxos._wire.rpc import Poll
+from paxos.heartbeat import NEVER
 from paxos.log.events import Read
 from paxos.log.reads import TIMEOUTS_TO_READ
 
@@ -35,11 +37,24 @@ class ReadRounds:
         self._confirming: dict[int, _Round] = {}
         """The rounds that are being confirmed, by read number."""
 
+        self._first_read_point = NEVER
+        """The first under the current leader. The entries of earlier ones lie below it."""
+
     def has_room(self, query: Query) -> bool:
         """Whether this query fits within the limit on pending requests."""
         confirming = [each.queries for each in self._confirming.values()]
         without_read_point = [self.batcher.waiting, *confirming]
         return self._requests.waiting_before(query, without_read_point) < self._max_pending
+
+    def is_optional_for(self, poll: Poll) -> bool:
+        """Whether a leader may start this poll at once. Its heartbeats then replace the round."""
+        if poll.timeout or not poll.known:  # an extended poll, or a plain read
+            return False
+        replica = self._requests.replica
+        if replica.applied_below < self._first_read_point or not self._requests.has_no_backlog:
+            return False
+        machine = replica.machine
+        return isinstance(machine, Topics) and machine.may_be_stale(poll.query)
 
     def next_read(self, now: float) -> Read | None:
         """Return the input that starts a round for the waiting queries, if one is due."""
@@ -62,6 +77,7 @@ class ReadRounds:
 
     def confirmed(self, number: int, slot: int, now: float) -> None:
         """Let the queries of this read run once all slots below `slot` are applied."""
+        self._first_read_point = min(self._first_read_point, slot)
         shared_read = self._requests.polls.shared_read
         if number == shared_read.number:
             shared_read.slot = slot
@@ -88,6 +104,7 @@ class ReadRounds:
 
     def start_over(self) -> None:
         """Confirm the waiting queries again. Perhaps only the old leader knew their read point."""
+        self._first_read_point = NEVER
         self.batcher.waiting += self._requests.withdraw_queries()
 
     def withdraw_all(self) -> list[Query]:

@@ -204,6 +204,13 @@ class PendingRequests(WaitingClients):
         return bool(self._unapplied) or self.are_rows_behind
 
     @property
+    def has_no_backlog(self) -> bool:
+        """Whether all chosen entries are applied, and `answer` would run a query at once."""
+        if self._is_held or self._unapplied or self._runnable.cost:
+            return False
+        return not self._query_budget.is_spent()
+
+    @property
     def due(self) -> float:
         """The time by which `tick` and `poll` must be called."""
         if (self._unapplied or self._runnable.cost) and not self._is_held:

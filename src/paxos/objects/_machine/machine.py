@@ -59,6 +59,11 @@ class Objects(
         call: list[Any] = decode(query)
         return call[0] == "tokens" and self._is_next_in_line(call[1])
 
+    def may_be_stale(self, query: bytes) -> bool:
+        """Whether a long poll asks for numbered changes, or for a hint that a command checks."""
+        names = Objects.news.encoded_name, Objects.ready_queues.encoded_name
+        return query.startswith(names, 1)  # after the header of the array
+
     def take_touched(self) -> list[Topic] | None:
         """Return the leases and names that commands have changed since the previous call."""
         self._touch_prefixes()

@@ -232,6 +232,10 @@ class MachineWithObjects(StateMachine, Topics, Composite):
         """Whether this is an urgent query of the objects."""
         return query[:1] == MARK and self.objects.is_urgent(query[1:])
 
+    def may_be_stale(self, query: bytes) -> bool:
+        """Whether this is a query of the objects whose polls may get an outdated result."""
+        return query[:1] == MARK and self.objects.may_be_stale(query[1:])
+
     def take_touched(self) -> list[Topic] | None:
         """Return the topics of objects that have changed since the previous call."""
         return self.objects.take_touched()

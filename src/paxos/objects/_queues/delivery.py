@@ -40,6 +40,7 @@ from paxos.objects._waiting.semaphore import FifoSemaphore
 from paxos.objects._waiting.waits import Subject
 from paxos.runtime._client.client_driver import answer_timeout
 from paxos.state_machine._classes.application import Call
+from paxos.state_machine._errors import CommandError
 
 UNREADABLE_DELAY: Final = 1.0
 """Seconds that a worker waits after it has failed to decode every item of a queue."""
@@ -64,6 +65,9 @@ BUSY_HINT_TTL: Final = 1.0
 
 MAX_SOURCES: Final = 32
 """The maximum number of queues in one batch, because their names are written to the log."""
+
+MIN_POLL_SECONDS: Final = 0.5
+"""With less time left, a receiver reads before it polls, because a poll ends at the deadline."""
 
 NONE_READY: Final = encode([])
 
@@ -418,6 +422,8 @@ class Receiver[V]:
 
     async def _wait_until_ready(self) -> list[Consumer[V]]:
         """Return the consumers whose queues have items. There may be none after the deadline."""
+        # A poll also finds the items that are there already, but only a read proves their absence.
+        must_read = self._deadline - now() < MIN_POLL_SECONDS
         while True:
             # Skip the consumers that are pausing after items that could not be decoded.
             active: list[Consumer[V]] = []
@@ -428,12 +434,14 @@ class Receiver[V]:
                 else:
                     wake_at = min(wake_at, consumer.resume_at)
             call = Objects.ready_queues.call([(queue.name, queue.kind) for queue in active])
-            ready_indexes = await self._read(call)
-            if ready_indexes or now() >= self._deadline:
-                break
+            if must_read:
+                ready_indexes = await self._read(call)
+                if ready_indexes or now() >= self._deadline:
+                    break
             ready_indexes = await self._poll(call, wake_at)
             if ready_indexes:
                 break
+            must_read = True
         return [active[index] for index in ready_indexes]
 
     async def _read(self, call: Call[list[int]]) -> list[int]:
@@ -443,7 +451,7 @@ class Receiver[V]:
         return await _read_with_retries(self._deadline, self._cluster, read, self._names())
 
     async def _poll(self, call: Call[list[int]], until: float) -> list[int]:
-        """Wait until a queue has items. Return an empty list at `until`, or after a fault."""
+        """Wait until a queue has items. Return an empty list at `until`, or after an error."""
         subjects = [Subject(queue.name, queue.kind) for queue in self._consumers]
         try:
             async with self._idling(until):
@@ -453,7 +461,7 @@ class Receiver[V]:
                         return call.decode(result)
         except TimeoutError:
             return []
-        except FaultError:  # the next read reports it, if it persists
+        except FaultError, CommandError:  # the next read reports it, if it persists
             await asyncio.sleep(RETRY_DELAY)
             return []
 

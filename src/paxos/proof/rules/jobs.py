@@ -1,10 +1,14 @@
+# ruff: noqa: D102 - the class docstring describes each mutant
 """Mutants that each break one rule of job queues.
 
 The Markdown file of the same name has the rules.
 """
 
 from paxos.objects._machine.machine import Objects
+from paxos.objects._machine.queues import QueueStore
 from paxos.objects._machine.records import Retry, Stored, Taken
+from paxos.objects._machine.state import BULK_WRITES
+from paxos.state_machine._classes.application import command
 
 
 class IgnoresDelays(Objects):
@@ -27,3 +31,13 @@ class DropsDeadLetters(Objects):
     def _fail(self, taken: Taken, name: str, retry: Retry) -> None:
         if taken.attempts != retry.max_attempts:
             super()._fail(taken, name, retry)
+
+
+class FinishesWholeLease(Objects):
+    """Finishes every item of a lease that acknowledges several at once."""
+
+    @command(since=BULK_WRITES)
+    def finish_many(self: QueueStore, lease: int, numbers: list[int]) -> list[bool]:
+        results = QueueStore.finish_many.function(self, lease, numbers)
+        QueueStore.finish_many.function(self, lease, list(self._taken_by(lease)))
+        return results

@@ -18,9 +18,9 @@ from paxos.objects._machine.locks import LockStore
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.many_keys import ManyKeys
 from paxos.objects._machine.records import QueuedClaim, RawChange, Stored, Taken
-from paxos.objects._machine.state import Wait
+from paxos.objects._machine.state import BULK_WRITES, Wait
 from paxos.objects._machine.timers import TimerStore
-from paxos.objects._machine.transactions import Reads, TransactionStore
+from paxos.objects._machine.transactions import PlainWrite, Reads, TransactionStore
 from paxos.objects._node.ticking import Ticker
 from paxos.state_machine._classes.application import Call, command, query
 from paxos.state_machine._fenced_calls import Fences
@@ -232,6 +232,15 @@ class CommitsBlindly(Objects):
     @command(since=3)
     def transact(self: TransactionStore, reads: Reads, writes: list[bytes]) -> bool:
         return TransactionStore.transact.function(self, {}, writes)
+
+
+class CommitsPlainWritesBlindly(Objects):
+    """Checks only the types of the objects if a transaction has only plain writes."""
+
+    @command(since=BULK_WRITES)
+    def transact_plain(self: TransactionStore, reads: Reads, writes: list[PlainWrite]) -> bool:
+        only_types: Reads = {name: (kind, {}) for name, (kind, _) in reads.items()}
+        return TransactionStore.transact_plain.function(self, only_types, writes)
 
 
 class CommitsWriteByWrite(Objects):

@@ -5,8 +5,9 @@ The rules are described in the Markdown file of the same name.
 """
 
 from dataclasses import replace
-from typing import Self
+from typing import Any, Self
 
+from paxos._engine.log_service import LogService
 from paxos.log.entries import Configuration
 from paxos.log.events import LogStep, ReadReady
 from paxos.log.log_node import LogNode
@@ -73,6 +74,13 @@ class JoinsRoundInProgress(Reads):
         if self.is_open:
             return replace(self, asked=self.asked + readers)
         return super().wait(*readers)
+
+
+class KeepsUnconfirmedPolls(LogService[Any]):
+    """Holds the polls that have skipped their read, even after it has stepped down."""
+
+    def _redirect_unconfirmed_polls(self) -> None:
+        pass
 
 
 # Read leases.

@@ -386,7 +386,8 @@ OF_A_LOG = (
         "reads-are-fresh",
         always=(
             "A read reflects every command that was chosen before it was requested, and quorums "
-            "have confirmed its leader since then, or granted it a read lease."
+            "have confirmed its leader since then, or granted it a read lease. A poll without a "
+            "read ends when its leader steps down."
         ),
         source="paxos.log.reads",
         sometimes="A read is confirmed for a follower.",

@@ -3,12 +3,15 @@
 A stale result needs a bug, a second leader and a write, all at the right moment. Missing evidence
 needs only the bug. So this checker collects the evidence from the messages on the network: the
 promises, confirmations and read leases that `paxos.log.reads` requires.
+
+A poll for changes or for ready queues needs none, but only for as long as its node leads.
 """
 
 import math
 from collections import defaultdict
 from typing import NamedTuple, cast
 
+from msgspec import msgpack
 from msgspec.structs import replace
 
 from paxos._wire import rpc as calls
@@ -26,17 +29,22 @@ from paxos.log.messages import (
     TakeOver,
 )
 from paxos.log.reads import Lease, Reader, ReadLeases
-from paxos.messages import Envelope, ProposalID
+from paxos.messages import Envelope, LeadershipLost, ProposalID
+from paxos.objects._machine.machine import Objects
+from paxos.objects._node.combined import MARK
 from paxos.proof.scenario import trace
 from paxos.proof.scenario.log_checker import Witness
 from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.cluster import Stage
-from paxos.proof.sim.log.nodes import store_of
+from paxos.proof.sim.log.nodes import service_of, store_of
 from paxos.proof.sim.log.watched_machine import ReadBegan, ReadConfirmed
 from paxos.quorum import Quorums
 
 INSTANT = 1e-6
 """The resolution of simulated time, in seconds."""
+
+HINTS = (Objects.news.name, Objects.ready_queues.name)
+"""The queries whose short polls a leader may start without a read."""
 
 
 class _Start(NamedTuple):
@@ -107,6 +115,9 @@ class ReadChecker:
 
         self._read_points: dict[trace.Question[calls.LogCall], float] = {}
         """The lowest slot confirmed for each unanswered query, or infinity."""
+
+        self._excused = set[trace.Question[calls.LogCall]]()
+        """The unanswered polls of `HINTS` whose node has led ever since they arrived."""
 
     # Evidence.
 
@@ -256,9 +267,25 @@ class ReadChecker:
         call = heard.question.call
         if isinstance(call, calls.Poll) or (isinstance(call, calls.Ask) and not call.stale):
             self._read_points[heard.question] = math.inf
+        if _is_hint(call) and self._has_quorum(heard.question.node_id):
+            self._excused.add(heard.question)
+
+    def _has_quorum(self, node_id: str) -> bool:
+        """Whether a node leads, and a quorum has followed it within one election timeout."""
+        server = self._stage.servers[node_id]
+        service = service_of(server)
+        if service is None or not service.leads:
+            return False
+        return server.now() < service.node.heartbeats.waits_until
+
+    def on_told(self, told: trace.Told) -> None:
+        if isinstance(told.event, LeadershipLost):  # the replies of this step have left
+            self._excused = {poll for poll in self._excused if poll.node_id != told.node_id}
 
     def on_replied(self, replied: trace.Replied[calls.LogCall, calls.LogReply]) -> None:
         read_point = self._read_points.pop(replied.question, None)
+        is_excused = replied.question in self._excused
+        self._excused.discard(replied.question)
         reply = replied.reply
         if read_point is None or not isinstance(reply, (calls.Answered, calls.Unchanged)):
             return
@@ -269,7 +296,13 @@ class ReadChecker:
         else:
             # The reply of a long poll or a job does not name its slots, so take the upper bound.
             applied_below = store_of(server).replica.applied_below
-        if applied_below < read_point:
+        if applied_below < read_point and not is_excused:
             action = f"{replied.question.node_id} answers a query from slot {applied_below}"
             sentence = f"{action}, but no leader has confirmed that slot since the query arrived"
             self._verdicts.report("reads-are-fresh", sentence)
+
+
+def _is_hint(call: calls.LogCall) -> bool:
+    if not isinstance(call, calls.Poll) or call.timeout or not call.known:
+        return False
+    return call.query.startswith(MARK) and msgpack.decode(call.query[1:])[0] in HINTS
