@@ -5,6 +5,7 @@ from itertools import count
 
 import pytest
 from celery.app.trace import trace_task
+from celery.backends.base import Backend
 from kombu import Queue
 
 from contrib.test_celery import WAIT, app, connect, get
@@ -27,12 +28,17 @@ def run(paxos_cluster, app, monkeypatch):
     app.conf.result_backend_max_sleep_between_retries_ms = 0
     retries = count(1)
 
+    def on_retry(*_):
+        if next(retries) == FAILURES:
+            paxos_cluster.start("A", "B", "C")
+
     class Restarter(logging.Handler):
         def emit(self, record):
-            if "retrying" in str(record.msg).lower() and next(retries) == FAILURES:
-                paxos_cluster.start("A", "B", "C")
+            if record.name.startswith("paxos") and "retrying" in str(record.msg):
+                on_retry()
 
     monkeypatch.setattr(logging.root, "handlers", [*logging.root.handlers, Restarter()])
+    monkeypatch.setattr(Backend, "_sleep", on_retry)  # Celery 5.5 does not log its own retries
 
     @app.task(name="crash", shared=False)
     def crash(error):
