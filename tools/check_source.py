@@ -6,7 +6,6 @@ Run as `python tools/check_source.py DIRECTORY ...`. It prints each problem as
 - A function has at most 70 lines, including its docstring.
 - No two modules in `src` define a class with the same exported name, except in `paxos.blocking`.
 - No modules in `src` import each other, even indirectly, in a function or under `TYPE_CHECKING`.
-  `ALLOWED_BACK_IMPORTS` lists the exceptions.
 - A new module of the library has an underscore in its path, unless the API reference lists it, and
   no new member relies on `:meta private:`. `exposed.toml` lists the old ones.
 - A comment that silences a tool (`type: ignore`, `pragma: no cover`, `noqa`, ...) is followed by
@@ -29,13 +28,6 @@ from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
 MAX_FUNCTION_LINES = 70
-
-ALLOWED_BACK_IMPORTS: dict[str, set[str]] = {
-    # One recursive type: a container has a shape and a journal, which both refer to containers.
-    "paxos.state_machine._classic.containers": {"shapes"},
-    "paxos.state_machine._classic.undo": {"containers", "heaps", "shapes"},
-}
-"""For each module, the siblings that it may import for annotations, although they import it."""
 
 IMPORT = re.compile(r"^ *(?:lazy )?(?:from ([\w.]+) )?import (\([^)]*\)|.*)", re.MULTILINE)
 DOCSTRING_OR_COMMENT = re.compile(r'"""(?s:.*?)"""|#.*')
@@ -199,16 +191,12 @@ def imported_modules(source: str, modules: Container[str]) -> Iterator[str]:
 
 
 def import_cycles(paths: Iterable[Path]) -> Iterator[str]:
-    """Yield a complaint for each unused exception, and for the first import cycle."""
+    """Yield a complaint for the first import cycle."""
     files = {module_name(path): path for path in paths}
     graph: dict[str, list[str]] = {}
     for module, path in files.items():
         imported = set(imported_modules(path.read_text(encoding="utf-8"), files))
-        package, _, _ = module.rpartition(".")
-        allowed = {f"{package}.{name}" for name in ALLOWED_BACK_IMPORTS.get(module, ())}
-        for unused in sorted(allowed - imported):
-            yield f"{path}:1: {unused} is not imported: remove it from ALLOWED_BACK_IMPORTS"
-        graph[module] = sorted(imported - allowed)
+        graph[module] = sorted(imported)
     try:
         TopologicalSorter(graph).prepare()
     except CycleError as error:

@@ -11,7 +11,8 @@ from typing import Final
 from paxos._history.rules import objects_version_of
 from paxos.state_machine._calls.sessions import Origin
 from paxos.state_machine._classes.application import StateMachine
-from paxos.state_machine._classic.undo import Journal, Tracker
+from paxos.state_machine._classic.journal import Journal
+from paxos.state_machine._classic.undo import Tracker
 from paxos.state_machine._errors import MachineError
 
 CHECKS_HEAPS: Final = 5

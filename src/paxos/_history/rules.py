@@ -16,7 +16,7 @@ from typing import Final
 from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._calls.sessions import Origin
 from paxos.state_machine._classes.application import StateMachine, TypedStateMachine, tracker_of
-from paxos.state_machine._classic.undo import Journal
+from paxos.state_machine._classic.journal import Journal
 from paxos.state_machine._types.versions import parts_of
 
 REVISED_RULES: Final = 7

@@ -16,13 +16,13 @@ from operations.swarm.stalls import Stalls
 from paxos.runtime._driver.interrupts import QueryTimeout
 from paxos.runtime._monitors import slow_queries
 from paxos.sqlite._reading.readers import Readers
-from paxos.state_machine._classic import containers, item_index, undo
+from paxos.state_machine._classic import containers, item_index, journal, undo
 from paxos.testing._virtual_network import current_host
 
 ENDLESS = 60
 """Seconds for which a query runs unless it is interrupted."""
 
-CONTAINER_FILES = frozenset(module.__file__ for module in (containers, item_index, undo))
+CONTAINER_FILES = frozenset(module.__file__ for module in (containers, item_index, journal, undo))
 
 
 @contextmanager

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from paxos.objects._machine.records import LockLease, Stored, Taken
-from paxos.state_machine._classic.undo import Journal
+from paxos.state_machine._classic.journal import Journal
 
 ENTRY_BYTES: Final = 150
 """The headers of a key and its value, and their place in a dict."""

@@ -11,7 +11,8 @@ from paxos._engine.client.dialer import Dialer
 from paxos._wire.rpc import LogStatus
 from paxos.proof.sim.log.key_value import KeyValueMachine, RecordMachine
 from paxos.state_machine._calls.sessions import ClientRequest, Outcome, Sessions, answered
-from paxos.state_machine._classic.undo import State, Tracker
+from paxos.state_machine._classic.journal import State
+from paxos.state_machine._classic.undo import Tracker
 from paxos.state_machine._replica.executor import Executor
 from paxos.state_machine._replica.replica import Replica
 

@@ -5,7 +5,8 @@ from datetime import UTC, datetime
 from typing import cast
 from weakref import proxy
 
-from paxos.state_machine._classic.undo import Journal, tracker_of
+from paxos.state_machine._classic.journal import Journal
+from paxos.state_machine._classic.undo import tracker_of
 from paxos.state_machine._declarations.effects import Effects, effect_attributes, effects_of
 from paxos.state_machine._disk.machine import DiskStateMachine, receipts_of
 from paxos.state_machine._disk.receipts import Receipts

@@ -5,7 +5,7 @@ from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._calls.sessions import Origin
 from paxos.state_machine._classes.application import StateMachine, TypedStateMachine, tracker_of
 from paxos.state_machine._classic.inactive import watch_inactive_parts
-from paxos.state_machine._classic.undo import Journal
+from paxos.state_machine._classic.journal import Journal
 from paxos.state_machine._declarations.backing import BACKING
 from paxos.state_machine._incidents import Incidents
 

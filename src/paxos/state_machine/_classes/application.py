@@ -16,9 +16,10 @@ from paxos.state_machine._classes.direct_calls import bind
 from paxos.state_machine._classes.shared_state import check_state_not_shared
 from paxos.state_machine._classes.without_log import WithoutLog
 from paxos.state_machine._classic.classes import classic_of, inspect_as_classic
+from paxos.state_machine._classic.journal import State
 from paxos.state_machine._classic.machine import ClassicBacking, start_tracking
 from paxos.state_machine._classic.operations import Operations
-from paxos.state_machine._classic.undo import State, Tracker, tracker_of
+from paxos.state_machine._classic.undo import Tracker, tracker_of
 from paxos.state_machine._declarations.attributes import add_effect_attributes, state_annotations
 from paxos.state_machine._declarations.backing import BACKING, Backing
 from paxos.state_machine._declarations.base import StateMachine, name_of

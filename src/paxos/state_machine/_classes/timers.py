@@ -8,7 +8,8 @@ from msgspec import msgpack
 from paxos.errors import MisuseError
 from paxos.state_machine._classes.direct_calls import runs_once
 from paxos.state_machine._classic.classes import classic_of
-from paxos.state_machine._classic.undo import Journal, Tracker
+from paxos.state_machine._classic.journal import Journal
+from paxos.state_machine._classic.undo import Tracker
 from paxos.state_machine._declarations.calls import decode_call, named
 from paxos.state_machine._declarations.effects import (
     MAX_BYTES,

@@ -10,7 +10,8 @@ from msgspec import Struct
 from msgspec.structs import force_setattr
 
 from paxos.state_machine._classic.containers import Logged
-from paxos.state_machine._classic.undo import SMALL_DICT, Journal, State
+from paxos.state_machine._classic.journal import Journal, State
+from paxos.state_machine._classic.undo import SMALL_DICT
 
 
 @contextmanager

@@ -16,9 +16,9 @@ from msgspec.structs import force_setattr
 from paxos.codec._decoders import msgpack_decoder, type_info
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
+from paxos.state_machine._classic.containers import TrackedCollection
 from paxos.state_machine._classic.shapes import (
     ClassicShape,
-    TrackedCollection,
     TrackedStruct,
     TrackedTuple,
     TrackedUnion,

@@ -14,8 +14,9 @@ from msgspec import Struct, structs
 from msgspec.structs import astuple, force_setattr
 
 from paxos.errors import MisuseError
-from paxos.state_machine._classic.shapes import ClassicShape, TrackedCollection, TrackedStruct, View
-from paxos.state_machine._classic.undo import Journal
+from paxos.state_machine._classic.containers import TrackedCollection
+from paxos.state_machine._classic.journal import Journal, View
+from paxos.state_machine._classic.shapes import ClassicShape, TrackedStruct
 from paxos.state_machine._types.annotations import kind_of
 from paxos.state_machine._types.versions import since_in
 

@@ -5,7 +5,7 @@ from typing import Any
 from msgspec.msgpack import encode
 
 from paxos.codec._decision import UNREADABLE
-from paxos.state_machine._classic.undo import MISSING, Journal, State, Step
+from paxos.state_machine._classic.journal import MISSING, Journal, State, Step
 
 _DICT: type[dict[Any, Any]] = dict
 _LIST: type[list[Any]] = list

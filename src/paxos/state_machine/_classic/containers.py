@@ -1,25 +1,29 @@
-"""The dicts and lists of a typed machine's state. They log each change in the journal.
+"""The dicts and lists of a typed machine's state, and their shape. They log each change.
 
 The `Nested` variants hold mutable values, and also report each value that they hand out. Every
 change is logged before it is made, so that a `RecursionError` cannot leave one without its undo.
 """
 
-from collections.abc import Callable, ItemsView, Iterable, Iterator, Sequence, ValuesView
+from collections.abc import Callable, ItemsView, Iterable, Iterator, Sequence, Sized, ValuesView
+from copy import deepcopy
 from functools import partial
 from itertools import count, islice
-from typing import TYPE_CHECKING, Any, Final, Self, SupportsIndex, TypeAlias
+from typing import Any, Final, Self, SupportsIndex, TypeAlias, get_args
 
 from msgspec.msgpack import encode
 
 from paxos._history.running_rules import check_may_rebuild, is_under_earlier_rules
+from paxos.codec._decoders import msgpack_decoder
 from paxos.errors import MisuseError
-from paxos.state_machine._classic.undo import MISSING, Journal, Step
-
-if TYPE_CHECKING:
-    from paxos.state_machine._classic.shapes import TrackedCollection
-
+from paxos.state_machine._classic.journal import MISSING, Journal, Step, View
+from paxos.state_machine._classic.shapes import ClassicShape
 
 Subscript: TypeAlias = "SupportsIndex | slice[Any, Any, Any]"
+
+Contents: TypeAlias = tuple[list[Any], list[Any]]
+"""The keys of a collection, if it has any, and its values. Nothing changes these lists."""
+
+_NO_CONTENTS: Final[Contents] = [], []
 
 SPARE_KEYS: Final = 99
 """How many more removed keys than present ones a dict remembers. Rebuilding its list is slow."""
@@ -36,6 +40,115 @@ _get_list_item: Final[Callable[[list[Any], Any], Any]] = _LIST.__getitem__
 _iterate_list: Final = _LIST.__iter__
 _new_dict: Final[Callable[..., Any]] = _DICT.__new__
 _new_list: Final[Callable[..., Any]] = _LIST.__new__
+
+
+class TrackedCollection(ClassicShape, frozen=True, kw_only=True):
+    """A dict or list. Its codec ignores the limits on its length, because parts are short."""
+
+    is_dict: bool
+
+    inside: ClassicShape | None
+    """The shape of the collection's values, if they are mutable."""
+
+    lengths: tuple[int, float] | None
+    """The smallest and largest number of items, if there are such limits."""
+
+    may_be_heap: bool
+    """Whether `heapq`, which bypasses list methods, could return mutable items of this list."""
+
+    @property
+    def is_read_with_parent(self) -> bool:
+        return False
+
+    @property
+    def is_tracked(self) -> bool:
+        return self.inside is not None or self.lengths is not None
+
+    @property
+    def has_minimum(self) -> bool:
+        return self.lengths is not None and self.lengths[0] > 0
+
+    def decode_key(self, data: bytes) -> Any:
+        """Decode one key of a dict."""
+        key_type = get_args(self.codec.annotation)[0]
+        return msgpack_decoder(key_type).decode(data)
+
+    def check_length(self, value: Sized) -> None:
+        """Raise `MisuseError` for too many or too few items."""
+        if self.lengths is None:
+            return
+        minimum, maximum = self.lengths
+        if not minimum <= len(value) <= maximum:
+            raise MisuseError(f"{self.name} has {len(value)} items, not {minimum} to {maximum}")
+
+    def adopt(self, value: Any, journal: Journal) -> Any:
+        copy = self.check(value, journal)
+        self.check_length(copy)
+        return self.hold(copy, journal)
+
+    def hold(self, value: Any, journal: Journal) -> Any:
+        inside = self.inside
+        if inside is None:
+            flat_class: type[Any] = StateDict if self.is_dict else StateList
+            return flat_class.holding(value, journal, self)
+        if self.is_dict:
+            entries = {key: inside.hold(item, journal) for key, item in value.items()}
+            return _NESTED_DICT.holding(entries, journal, self)
+        items = [inside.hold(item, journal) for item in value]
+        return _NESTED_LIST.holding(items, journal, self)
+
+    def visit(self, value: Any, journal: Journal, parent: object, place: object) -> None:
+        for view in journal.views:
+            if id(value) not in view:
+                self.save(value, self.contents(value, view), view, journal)
+        if journal.heaps is not None:
+            journal.heaps.save(value)
+        if journal.is_open:
+            journal.seen[id(value)] = value, parent, place
+
+    def save(self, value: Any, contents: Contents, view: View, journal: Journal) -> None:
+        """Keep the result of `contents` for the rest of a snapshot."""
+        if not contents[1]:
+            contents = _NO_CONTENTS
+        else:
+            for container in (contents, *contents):
+                journal.untrack(container)
+        journal.save(view, value, contents)
+
+    def contents(self, value: Any, view: View) -> Contents:
+        """Return a shallow copy of the keys, if any, and values as of the start of a snapshot."""
+        if id(value) not in view:
+            current = self._shallow_copy(value, view)
+            if id(value) not in view:  # unless a command on another thread has reached it since
+                return current
+        saved: Contents = view[id(value)][1]
+        return saved
+
+    def _shallow_copy(self, value: Any, view: View) -> Contents:
+        """Return the current keys and values. The methods of `dict` and `list` log no access."""
+        keys: list[Any] = []
+        if self.is_dict:
+            keys = list(_DICT.keys(value))
+            values = list(_DICT.values(value))
+        elif issubclass(value.__class__, list):
+            values = list[Any].copy(value)
+        else:
+            values = list(value)
+        if self.may_be_heap and self.inside:
+            values = [self.inside.copy(item, view) for item in values]
+            if self.inside.is_opaque:
+                values = deepcopy(values)
+        return keys, values
+
+    def build(self, keys: list[Any], values: list[Any], view: View) -> Any:
+        """Return a plain dict or list with copies of these `contents`."""
+        inside = self.inside
+        if inside is not None:
+            values = [inside.copy(value, view) for value in values]
+        return dict(zip(keys, values, strict=True)) if self.is_dict else values
+
+    def copy(self, value: Any, view: View) -> Any:
+        return self.build(*self.contents(value, view), view)
 
 
 class Logged:
@@ -505,3 +618,8 @@ class NestedList[V](StateList[V]):
         return self.copy() * times
 
     __rmul__ = __mul__
+
+
+# Writing `NestedDict[Any, Any]` in a function would create an alias object for each call.
+_NESTED_DICT: Final[type[NestedDict[Any, Any]]] = NestedDict
+_NESTED_LIST: Final[type[NestedList[Any]]] = NestedList

@@ -9,7 +9,7 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
 from paxos.state_machine._classic.containers import StateList
-from paxos.state_machine._classic.undo import Journal, State
+from paxos.state_machine._classic.journal import Journal, State
 
 HEAP_FUNCTIONS: Final = frozenset({"heappush", "heappop", "heapify", "heapreplace", "heappushpop"})
 

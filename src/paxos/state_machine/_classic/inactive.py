@@ -8,8 +8,9 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from paxos.state_machine._classic.comparing import encoding_of
+from paxos.state_machine._classic.journal import MISSING, Journal, State
 from paxos.state_machine._classic.shapes import ClassicShape, TrackedStruct
-from paxos.state_machine._classic.undo import MISSING, Journal, State, Tracker
+from paxos.state_machine._classic.undo import Tracker
 
 
 def watch_inactive_parts(tracker: Tracker, state: State) -> None:

@@ -14,8 +14,9 @@ from msgspec import inspect
 
 from paxos.codec._decoders import type_info
 from paxos.errors import MisuseError
-from paxos.state_machine._classic.shapes import ClassicShape, TrackedCollection, TrackedStruct
-from paxos.state_machine._classic.undo import Journal
+from paxos.state_machine._classic.containers import TrackedCollection
+from paxos.state_machine._classic.journal import Journal
+from paxos.state_machine._classic.shapes import ClassicShape, TrackedStruct
 from paxos.state_machine._types import encoded
 from paxos.state_machine._types.encoded import Record, Slot
 

@@ -13,7 +13,8 @@ from paxos.codec._decision import UNREADABLE
 from paxos.state_machine._classic.atomic import undone_on_error
 from paxos.state_machine._classic.comparing import has_changed
 from paxos.state_machine._classic.heaps import HeapGuard, uses_heapq
-from paxos.state_machine._classic.undo import Journal, Tracker, tracker_of
+from paxos.state_machine._classic.journal import Journal
+from paxos.state_machine._classic.undo import Tracker, tracker_of
 from paxos.state_machine._declarations.methods import (
     AnyMethod,
     Methods,
@@ -130,8 +131,9 @@ class ClassicMethod:
     def _run_with_heaps(self, machine: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Call a method that uses `heapq`, and have its lists checked when it is settled."""
         journal = tracker_of(machine).journal
-        journal.heaps = HeapGuard(machine.__dict__, journal)
-        with journal.heaps.watching():
+        guard = HeapGuard(machine.__dict__, journal)
+        journal.heaps = guard
+        with guard.watching():
             return self._body(machine, *args, **kwargs)
 
 

@@ -1,39 +1,20 @@
 """Shapes: how the values of each type in a machine's state are checked, tracked and copied."""
 
-from collections.abc import Callable, Iterable, Mapping, Sequence, Sized
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import copy as shallow_copy
-from copy import deepcopy
-from typing import Any, Final, TypeAlias, get_args
+from typing import Any, Final
 
 from msgspec import Struct
 from msgspec.msgpack import encode
 from msgspec.structs import astuple
 
 from paxos.codec._decision import UNREADABLE
-from paxos.codec._decoders import msgpack_decoder
 from paxos.errors import MisuseError
-from paxos.state_machine._classic.containers import NestedDict, NestedList, StateDict, StateList
-from paxos.state_machine._classic.undo import Journal, State
+from paxos.state_machine._classic.journal import Journal, State, View
 from paxos.state_machine._errors import TooEarlyError, shown
 from paxos.state_machine._types.versions import VersionedCodec
 
-View: TypeAlias = dict[int, tuple[Any, Any]]
-"""A snapshot's view of the state. It maps the ID of each object that commands have accessed since
-the snapshot started to its original contents. All other objects are unchanged.
-"""
-
-Contents: TypeAlias = tuple[list[Any], list[Any]]
-"""The keys of a collection, if it has any, and its values. Nothing changes these lists."""
-
-_NO_CONTENTS: Final[Contents] = [], []
-
 _INVALID_VALUE_ERRORS: Final = (AttributeError, TypeError, OverflowError, *UNREADABLE)
-
-_DICT: Final[type[dict[Any, Any]]] = dict
-"""Writing `dict[Any, Any]` in a function would create an alias object for each call."""
-
-_NESTED_DICT: Final[type[NestedDict[Any, Any]]] = NestedDict
-_NESTED_LIST: Final[type[NestedList[Any]]] = NestedList
 
 
 class ClassicShape(Struct, frozen=True, kw_only=True):
@@ -65,7 +46,12 @@ class ClassicShape(Struct, frozen=True, kw_only=True):
     @property
     def is_read_with_parent(self) -> bool:
         """Whether a command can mutate the value without calling a dict or list method."""
-        return self.is_mutable and not isinstance(self, TrackedCollection)
+        return self.is_mutable
+
+    @property
+    def has_minimum(self) -> bool:
+        """Whether this is a dict or list that must not be empty."""
+        return False
 
     @property
     def is_tracked(self) -> bool:
@@ -174,112 +160,6 @@ class TrackedTuple(ClassicShape, frozen=True, kw_only=True):
         return self.make(shape.copy(item, view) for item, shape in pairs)
 
 
-class TrackedCollection(ClassicShape, frozen=True, kw_only=True):
-    """A dict or list. Its codec ignores the limits on its length, because parts are short."""
-
-    is_dict: bool
-
-    inside: ClassicShape | None
-    """The shape of the collection's values, if they are mutable."""
-
-    lengths: tuple[int, float] | None
-    """The smallest and largest number of items, if there are such limits."""
-
-    may_be_heap: bool
-    """Whether `heapq`, which bypasses list methods, could return mutable items of this list."""
-
-    @property
-    def is_tracked(self) -> bool:
-        return self.inside is not None or self.lengths is not None
-
-    @property
-    def has_minimum(self) -> bool:
-        """Whether an empty dict or list is invalid."""
-        return self.lengths is not None and self.lengths[0] > 0
-
-    def decode_key(self, data: bytes) -> Any:
-        """Decode one key of a dict."""
-        key_type = get_args(self.codec.annotation)[0]
-        return msgpack_decoder(key_type).decode(data)
-
-    def check_length(self, value: Sized) -> None:
-        """Raise `MisuseError` for too many or too few items."""
-        if self.lengths is None:
-            return
-        minimum, maximum = self.lengths
-        if not minimum <= len(value) <= maximum:
-            raise MisuseError(f"{self.name} has {len(value)} items, not {minimum} to {maximum}")
-
-    def adopt(self, value: Any, journal: Journal) -> Any:
-        copy = self.check(value, journal)
-        self.check_length(copy)
-        return self.hold(copy, journal)
-
-    def hold(self, value: Any, journal: Journal) -> Any:
-        inside = self.inside
-        if inside is None:
-            flat_class: type[Any] = StateDict if self.is_dict else StateList
-            return flat_class.holding(value, journal, self)
-        if self.is_dict:
-            entries = {key: inside.hold(item, journal) for key, item in value.items()}
-            return _NESTED_DICT.holding(entries, journal, self)
-        items = [inside.hold(item, journal) for item in value]
-        return _NESTED_LIST.holding(items, journal, self)
-
-    def visit(self, value: Any, journal: Journal, parent: object, place: object) -> None:
-        for view in journal.views:
-            if id(value) not in view:
-                self.save(value, self.contents(value, view), view, journal)
-        if journal.heaps is not None:
-            journal.heaps.save(value)
-        if journal.is_open:
-            journal.seen[id(value)] = value, parent, place
-
-    def save(self, value: Any, contents: Contents, view: View, journal: Journal) -> None:
-        """Keep the result of `contents` for the rest of a snapshot."""
-        if not contents[1]:
-            contents = _NO_CONTENTS
-        else:
-            for container in (contents, *contents):
-                journal.untrack(container)
-        journal.save(view, value, contents)
-
-    def contents(self, value: Any, view: View) -> Contents:
-        """Return a shallow copy of the keys, if any, and values as of the start of a snapshot."""
-        if id(value) not in view:
-            current = self._shallow_copy(value, view)
-            if id(value) not in view:  # unless a command on another thread has reached it since
-                return current
-        saved: Contents = view[id(value)][1]
-        return saved
-
-    def _shallow_copy(self, value: Any, view: View) -> Contents:
-        """Return the current keys and values. The methods of `dict` and `list` log no access."""
-        keys: list[Any] = []
-        if self.is_dict:
-            keys = list(_DICT.keys(value))
-            values = list(_DICT.values(value))
-        elif issubclass(value.__class__, list):
-            values = list[Any].copy(value)
-        else:
-            values = list(value)
-        if self.may_be_heap and self.inside:
-            values = [self.inside.copy(item, view) for item in values]
-            if self.inside.is_opaque:
-                values = deepcopy(values)
-        return keys, values
-
-    def build(self, keys: list[Any], values: list[Any], view: View) -> Any:
-        """Return a plain dict or list with copies of these `contents`."""
-        inside = self.inside
-        if inside is not None:
-            values = [inside.copy(value, view) for value in values]
-        return dict(zip(keys, values, strict=True)) if self.is_dict else values
-
-    def copy(self, value: Any, view: View) -> Any:
-        return self.build(*self.contents(value, view), view)
-
-
 class TrackedStruct(ClassicShape, frozen=True, kw_only=True):
     """A struct or dataclass that is mutable, or has mutable fields. Its class is never modified."""
 
@@ -301,9 +181,8 @@ class TrackedStruct(ClassicShape, frozen=True, kw_only=True):
     @property
     def may_be_split(self) -> bool:
         """Whether this is a struct that stays valid if its dicts and lists are emptied."""
-        for field in self.fields.values():
-            if isinstance(field, TrackedCollection) and field.has_minimum:
-                return False
+        if any(field.has_minimum for field in self.fields.values()):
+            return False
         return self.is_struct and self.post_init is None
 
     def hold(self, value: Any, journal: Journal) -> Any:

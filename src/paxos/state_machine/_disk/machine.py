@@ -10,7 +10,8 @@ from typing import Self
 from paxos._history.running_rules import is_in_replica
 from paxos.errors import MisuseError
 from paxos.state_machine._classes.application import StateMachine, TypedStateMachine
-from paxos.state_machine._classic.undo import State, Tracker
+from paxos.state_machine._classic.journal import State
+from paxos.state_machine._classic.undo import Tracker
 from paxos.state_machine._database.storage import Place, Storage
 from paxos.state_machine._declarations.effects import effects_of
 from paxos.state_machine._disk.receipts import Receipts
