@@ -2,6 +2,7 @@
 
 import re
 from collections import Counter, OrderedDict, defaultdict, deque
+from contextlib import suppress
 from dataclasses import dataclass, fields, is_dataclass, make_dataclass
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
@@ -17,11 +18,15 @@ from zoneinfo import ZoneInfo
 
 import attrs
 import pytest
-from msgspec import Meta, Struct, defstruct, msgpack, structs
+from msgspec import Meta, Struct, defstruct, json, msgpack, structs
 from pydantic import BaseModel, JsonValue, SecretStr, create_model
 
 from paxos import MisuseError
+from paxos.cli._shell.values import parse_json
 from paxos.state_machine import StoredAs
+from paxos.state_machine._types.descriptions import CompositeType, MappingType, UnionType, describe
+from paxos.state_machine._types.layouts import name_of
+from paxos.state_machine._types.writing import _member_for
 from state_machine.values import places
 from support.seeds import SEED
 
@@ -61,16 +66,20 @@ class Order(BaseModel):
     extras: dict[str, Any]
 
 
+class Due(BaseModel):
+    at: date | datetime
+
+
 KEYS = {
     int: [0, -1, 2**63],
     str: ["", "a", "é", "2030-01-02"],
     bytes: [b"", b"\xff"],
     bool: [True, False],
     float: [0.5, -1e300],
-    Decimal: [Decimal("2.50"), Decimal("0.1")],
+    Decimal: [Decimal("2.50"), Decimal("0.1"), Decimal("0.12345678901234567890123")],
     UUID: [UUID(int=1)],
     date: [date(2030, 1, 2)],
-    time: [time(1, 2)],
+    time: [time(1, 2), time(3, tzinfo=timezone(timedelta(minutes=90)))],
     timedelta: [timedelta(1, 2, 3)],
     datetime: [
         datetime.fromisoformat("2030-03-01T00:30"),
@@ -92,7 +101,19 @@ KEYS = {
 
 LEAVES = KEYS | {type(None): [None], JsonValue: [None, 1.5, {"a": [1, "b", None]}]}
 
+NIGHT = KEYS[datetime][2]
+
+MOMENTS = {datetime: KEYS[datetime]} | {
+    datetime | other: [NIGHT, *KEYS[other]] for other in (time, timedelta, UUID, int)
+}
+MOMENTS[date | datetime] = MOMENTS[datetime | date] = [NIGHT]
+"""What a model must keep with its offset."""
+
+MODEL_KEYS = {key: KEYS[key] for key in (int, str, bytes, UUID, Color, Path, IPv4Address)}
+
 TRAPS = [
+    (time, time(1, tzinfo=timezone(timedelta(seconds=30)))),
+    (Due, Due(at=NIGHT.replace(minute=0))),
     (Payment, Refund(5)),
     (Charge, Charge(100)),
     (Color, Grade.GOOD),
@@ -175,11 +196,21 @@ class Drawer:
             definers.append(lambda name, declared: TypedDict(name, dict(declared)))
         define = self.random.choice(definers)
         if define is define_model:  # Pydantic decides what it can hold
-            inner = partial(self.leaf, LEAVES)
+            inner = self.model_field
         (one, make_one), (other, make_other) = inner(), inner()
         declared = [("b", one), ("a", Annotated[other, StoredAs("c")])]
         cls = define(f"Class{next(NUMBERS)}", declared)
         return cls, lambda: cls(b=make_one(), a=make_other())
+
+    def model_field(self):
+        leaf = partial(self.leaf, self.random.choice([LEAVES, MOMENTS]))
+        if self.random.random() < 0.5:
+            return leaf()
+        return self.random.choice([self.sequence, self.pair, self.plain_mapping])(leaf)
+
+    def plain_mapping(self, inner):
+        (key, make_key), (item, make) = self.leaf(MODEL_KEYS), inner()
+        return dict[key, item], lambda: dict(self.several(lambda: (make_key(), make())))
 
 
 def define_model(name, declared):
@@ -205,6 +236,34 @@ def contents(value, *, is_key=False):
     if is_dataclass(value):
         return cls, [contents(getattr(value, field.name)) for field in fields(value)]
     return cls, contents(dict(value)) if isinstance(value, BaseModel) else value
+
+
+class NoJsonError(Exception):
+    """JSON has no form for a key."""
+
+
+def as_json(value, declared):
+    """Write a value as a user would type it, with no quotes around a Decimal."""
+    member = _member_for(value, declared)
+    if isinstance(declared, UnionType) and declared.labels:
+        return f'{{"{name_of(declared.labels[member])}": {as_json(value, member)}}}'
+    if isinstance(member, CompositeType):
+        get = dict.get if member.cls is dict else getattr
+        fields = [(it.declared, it.type) for it in member.fields]
+        parts = {it.encoded_name: as_json(get(value, it.name), part) for it, part in fields}
+        tag = [f'"{member.composite.tag[1]}"'] if member.composite.tag else []
+        if member.composite.is_positional:
+            return f"[{', '.join([*tag, *parts.values()])}]"
+        return "{" + ", ".join(f'"{name}": {text}' for name, text in parts.items()) + "}"
+    if isinstance(member, MappingType):
+        if member.parts[0].cls in (bool, Payment):
+            raise NoJsonError
+        keys = [as_json(key, member.parts[0]).strip('"') for key in value]
+        items = [as_json(item, member.item) for item in value.values()]
+        return "{" + ", ".join(map('"{}": {}'.format, keys, items)) + "}"
+    if member.parts:
+        return f"[{', '.join(as_json(it, member.part_at(at)) for at, it in enumerate(value))}]"
+    return json.Encoder(enc_hook=str, decimal_format="number").encode(value).decode()
 
 
 def place_of(place, annotation, random):
@@ -243,6 +302,18 @@ def test_a_value_of_any_type_comes_out_as_it_went_in(seed):
 
 
 @pytest.mark.parametrize("seed", range(4 * SEED, 4 * SEED + 4))
+def test_a_value_that_is_typed_as_json_keeps_its_contents(seed):
+    drawer = Drawer(seed)
+    for _ in range(40):
+        annotation, make = drawer.draw(3)
+        value = make()
+        with suppress(NoJsonError):
+            text = as_json(value, describe(annotation))
+            parsed = parse_json("VALUE", text, annotation, "it")
+            assert contents(parsed) == contents(value), (annotation, text)
+
+
+@pytest.mark.parametrize("seed", range(4 * SEED, 4 * SEED + 4))
 def test_a_value_that_an_encoding_can_lose_is_kept_or_refused(seed):
     drawer = Drawer(seed, TRAPS)
     for trap in TRAPS:
@@ -270,7 +341,7 @@ def test_a_string_that_an_enum_of_its_union_would_take_is_kept_or_refused(place)
         found.write("a")
 
 
-@pytest.mark.parametrize("place", [place for place in PLACES if place is not places.State])
+@pytest.mark.parametrize("place", PLACES)
 def test_a_time_whose_offset_would_be_rounded_is_refused(place):
     with pytest.raises(MisuseError, match="a different time"):
         place(time).write(time(1, tzinfo=timezone(timedelta(seconds=30))))

@@ -3,26 +3,22 @@
 import json
 import re
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 from datetime import datetime, timedelta
 from difflib import get_close_matches
 from inspect import formatannotation, getmembers
 from typing import Any, Final, get_args, get_type_hints
 
-import msgspec
 from msgspec import msgpack
 
 from paxos.cli._shell.values import parse_json, utf8
-from paxos.codec._decoders import json_decoder
 from paxos.errors import MisuseError
 from paxos.state_machine._classes.application import (
     AnyMethod,
     Call,
     MachineMethod,
 )
-from paxos.state_machine._types.descriptions import ContainerType, describe
+from paxos.state_machine._types.descriptions import describe
 from paxos.state_machine._types.layouts import unknown_fields
-from paxos.state_machine._types.reading import Reader, is_beyond_msgspec, load
 from paxos.state_machine._types.schemas import signature_without_self
 
 _SIMILARITY: Final = 0.8
@@ -91,34 +87,13 @@ def _parse(name: str, text: str, annotation: Any) -> object:
     if datetime in (annotation, *get_args(annotation)):
         type_name += " (a date and a time, as in 2030-01-31T09:00:00Z)"
     try:
-        value = _parse_json(name, utf8(name, text), annotation, type_name)
+        value = parse_json(name, utf8(name, text), annotation, type_name)
     except MisuseError:
         if text not in _PYTHON_CONSTANTS:
             raise
-        return _parse_json(name, _PYTHON_CONSTANTS[text], annotation, type_name)
+        return parse_json(name, _PYTHON_CONSTANTS[text], annotation, type_name)
     _check_fields(name, text, annotation)
     return value
-
-
-def _parse_json(name: str, text: str, annotation: Any, type_name: str) -> object:
-    declared = describe(annotation)
-    if not any(map(is_beyond_msgspec, declared.reachable)):
-        with suppress(TypeError):  # as for a model in a union
-            return parse_json(name, text, annotation, type_name, dec_hook=_load)
-    try:
-        plain = parse_json(name, text, Any, type_name)
-        return Reader(declared, is_strict=False).read(msgpack.encode(plain))
-    except (OverflowError, msgspec.ValidationError) as error:
-        raise MisuseError(f"{name} must be JSON of the type {type_name} ({error})") from None
-
-
-def _load(annotation: Any, data: object) -> object:
-    """Convert JSON to a model, a path, a deque or a special dict. This is a `dec_hook`."""
-    declared = describe(annotation)
-    if not isinstance(declared, ContainerType):
-        return load(annotation, data)
-    decoder = json_decoder(declared.plain_form, dec_hook=_load)
-    return declared.make(decoder.decode(msgspec.json.encode(data)))
 
 
 def _check_fields(name: str, text: str, annotation: Any) -> None:

@@ -153,8 +153,6 @@ def _type_of(node: ast.expr) -> Any:
 
 
 def _parse(coder: StoredCoder[Any], text: str, name: str) -> Any:
-    if not coder.codec.is_native:
-        raise MisuseError(f"the shell cannot write a {coder.kind}: use Python")
     return parse_json(name, text, coder.codec.annotation, coder.kind)
 
 

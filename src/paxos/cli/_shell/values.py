@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from paxos.cli._shell.output import Output
-from paxos.codec._decoders import json_decoder
+from paxos.cli._shell.typed_json import Decode, decoder_for
 from paxos.errors import MisuseError
 from paxos.runtime._config.typos import MAX_CHARACTERS
 
@@ -71,24 +71,22 @@ def utf8(name: str, argument: str) -> str:
     return argument
 
 
-def parse_json(name: str, text: str, expected: Any, type_name: str, **options: Any) -> Any:
+def parse_json(name: str, text: str, expected: Any, type_name: str) -> Any:
     """Parse JSON of the expected type. A string needs no quotes, and bytes are in base64.
-
-    `options` are for the decoder.
 
     Raises `MisuseError` for invalid JSON, and for a string that looks like JSON with a typo.
     """
-    decoder = json_decoder(expected, **options)
+    decode = decoder_for(expected)
     invalid_message = f"{name} must be JSON of the type {type_name}, not {text!r:.200}"
     try:
-        return decoder.decode(text)
+        return decode(text)
     except msgspec.MsgspecError as error:
         reason = str(error)
     except UnicodeError, RecursionError:
         raise MisuseError(invalid_message) from None
     try:
         # The text is not valid as it is, so try it as a string without quotes.
-        value = decoder.decode(msgspec.json.encode(text))
+        value = decode(msgspec.json.encode(text))
     except msgspec.MsgspecError as error:
         if _DATE.match(text):  # as JSON, it looked like a number
             reason = str(error)
@@ -96,12 +94,12 @@ def parse_json(name: str, text: str, expected: Any, type_name: str, **options: A
     if _LABELED_TEXT.fullmatch(text[:MAX_CHARACTERS]):
         return value
     remedy = "correct the JSON, or write a string in double quotes, as in '\"text\"'"
-    if kind := _resembled_kind(text, _MALFORMED, decoder):
+    if kind := _resembled_kind(text, _MALFORMED, decode):
         raise MisuseError(
             f"{name} looks like {kind}, but {text!r:.200} is not valid for {type_name} "
             f"({reason}): {remedy}"
         )
-    if kind := _resembled_kind(text, _AMBIGUOUS_WORDS, decoder):
+    if kind := _resembled_kind(text, _AMBIGUOUS_WORDS, decode):
         Output(stderr=True).print(
             f"paxos: warning: {name} looks like {kind}, but {text!r:.200} is treated as a string. "
             f"To avoid this warning, {remedy}"
@@ -110,17 +108,17 @@ def parse_json(name: str, text: str, expected: Any, type_name: str, **options: A
 
 
 def _resembled_kind(
-    text: str, patterns: Iterable[tuple[str, str, str]], decoder: msgspec.json.Decoder[Any]
+    text: str, patterns: Iterable[tuple[str, str, str]], decode: Decode
 ) -> str | None:
     """Name the kind of JSON that the text resembles, if the decoder accepts that kind."""
     for pattern, example, kind in patterns:
-        if re.fullmatch(pattern, text, re.IGNORECASE | re.DOTALL) and _accepts(decoder, example):
+        if re.fullmatch(pattern, text, re.IGNORECASE | re.DOTALL) and _accepts(decode, example):
             return kind
     return None
 
 
-def _accepts(decoder: msgspec.json.Decoder[Any], text: str) -> bool:
+def _accepts(decode: Decode, text: str) -> bool:
     with suppress(msgspec.MsgspecError):
-        decoder.decode(text)
+        decode(text)
         return True
     return False

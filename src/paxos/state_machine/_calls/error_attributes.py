@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from functools import lru_cache
+from functools import cache, lru_cache
 from types import NoneType
 from typing import Any, Final, TypeAlias, get_type_hints
 from uuid import UUID
@@ -56,6 +56,8 @@ def _tag(value: Any, budget: Iterator[int]) -> Tagged:
         kind = list
     if kind in _COLLECTIONS.values():
         return kind.__name__, [_tag(item, budget) for item in value]
+    if kind is time:  # its text may round its offset
+        _codec_for_time().checked(value)
     if kind in _VALUES.values():
         return kind.__name__, with_offset(value)
     raise _NeedsAnnotationError
@@ -65,6 +67,11 @@ def rebuild_attribute(cls: Any, name: str, tagged: Tagged) -> object:
     """Return the value of an attribute. Raises an exception if that is impossible."""
     kind, data = tagged
     return _codec_of(cls, name).read(data) if kind == _ANNOTATED else _untag(tagged)
+
+
+@cache
+def _codec_for_time() -> Codec[time]:
+    return Codec(time)
 
 
 @lru_cache(maxsize=256)

@@ -29,6 +29,7 @@ from paxos.state_machine._evaluation.shapes import (
     Tuple,
     encode,
 )
+from paxos.state_machine._evaluation.times import TimeOfDay
 from paxos.state_machine._evaluation.unions import LabeledUnion, Union
 from paxos.state_machine._types import descriptions
 from paxos.state_machine._types.annotations import origin_of
@@ -61,7 +62,7 @@ _KINDS: Final = {"NoneType": "None", "bytearray": "bytes"}
 """The kind of a scalar in the schema, if it is not the name of its class."""
 
 _JSON_KINDS: Final = ("list", "dict", "str", "bool", "int", "float", "None")
-_INEXACT: Final = ("float", "bool", "Decimal", "time")  # 1 == 1.0 == True, and 1.5 == 1.50
+_INEXACT: Final = ("float", "bool", "Decimal")  # 1 == 1.0 == True, and 1.5 == 1.50
 _DICTS: Final = (dict, defaultdict, OrderedDict, Counter)
 _SETS: Final = (set, frozenset)
 _MAX_DEPTH: Final = 64
@@ -377,6 +378,8 @@ def _without_parts(place: str, declared: Type, lacked: set[str]) -> Shape:
         return Adapted(place, declared.plain)
     if declared.cls is bytearray:
         return ByteArray(place, declared.annotation, bytearray)
+    if declared.cls.__name__ == "time":
+        return TimeOfDay(place, declared.annotation, declared.cls)
     shape = Shape(place, declared.annotation, declared.cls)
     shape.is_exact = declared.cls.__name__ not in _INEXACT
     if shape.annotation in SCALARS:

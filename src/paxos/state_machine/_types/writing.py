@@ -18,11 +18,12 @@ from paxos.state_machine._types.descriptions import (
     MEMBER,
     ChoiceType,
     CompositeType,
+    MappingType,
     TextType,
     Type,
     UnionType,
 )
-from paxos.state_machine._types.equality import canonical, fields_of, is_same_number
+from paxos.state_machine._types.equality import Fields, canonical, fields_of, is_same_number
 from paxos.state_machine._types.models import dump_model, is_model_class, is_root_model, is_unset
 from paxos.state_machine._types.screens import Screen, is_datetime
 
@@ -172,9 +173,10 @@ class Writer:
             return self._refined(value.root, dumped, member.part_at("root"), is_key)
         known: object = dumped  # narrowing `dumped` itself would give its items an unknown type
         if isinstance(known, datetime):
-            texts = [it for it in declared.members if it.form in {"any", "str", "text"}]
-            is_unambiguous = len(texts) == 1 and is_datetime(texts[0])
-            return with_offset(dumped) if is_unambiguous and not is_key else dumped
+            forms = {it.form for it in declared.members}
+            stays_text = not forms.isdisjoint({"any", "str"})
+            is_parsed = any(map(is_datetime, declared.members)) and not stays_text
+            return with_offset(dumped) if is_parsed and not is_key else dumped
         if isinstance(known, list | tuple) and isinstance(value, _SEQUENCES):
             parts = dict(enumerate(cast("Iterable[Any]", value)))
             if len(parts) == len(dumped):
@@ -184,6 +186,8 @@ class Writer:
         fields = fields_of(value)
         if not isinstance(known, dict) or fields is None:
             return dumped
+        if isinstance(member, MappingType) and _has_converted_keys(fields, dumped):
+            fields = dict(zip(dumped, fields.values(), strict=True))
         omitted = _unset_fields(value, member, declared) if self._omits_unset else ()
         return {
             key: self._refined(fields[key], it, member.part_at(key), is_key)
@@ -192,6 +196,11 @@ class Writer:
             for key, it in dumped.items()
             if key not in omitted
         }
+
+
+def _has_converted_keys(given: Fields, dumped: Fields) -> bool:
+    """Whether only the forms of the keys differ, as a path becomes text. Their order stays."""
+    return len(given) == len(dumped) and given.keys() != dumped.keys()
 
 
 def _unset_fields(value: Any, member: Type, declared: Type) -> list[str]:
