@@ -47,7 +47,8 @@ class Shop(TypedStateMachine):
     seats: set[Seat]
     sold: int = 0
     limit: Final[int] = 10
-    lapsed: list[str]
+    fees: Final[dict[str, int]] = {"post": 4}
+    lapsed: Final[list[str]] = []
     timers: Timers
     mail: Outbox[str]
 

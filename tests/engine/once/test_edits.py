@@ -99,6 +99,11 @@ EDITS = {
     "tighten a constraint": Edit(
         [("max_length=3", "max_length=2"), ('"abc"', '"ab"')], FAILS, says="orders[key].code"
     ),
+    "loosen a constraint": one_way(
+        ("max_length=3", "max_length=4"), ('"abc"', '"abcd"'), says="orders[key].code"
+    ),
+    "remove a constraint": Edit([("Annotated[str, Meta(max_length=3)]", "str")], is_one_way=True),
+    "add a constraint": Edit([("max_length=3", "min_length=1, max_length=3")]),
     "list to tuple": Edit([("tags: list[str]", "tags: tuple[str, ...]")]),
     "rename timers": Edit(
         [("timers: Timers", 'holds: Annotated[Timers, StoredAs("timers")]'), HOLDS]
@@ -198,6 +203,7 @@ async def test_a_second_attempt_is_one_way_too(tmp_path):
         ([], 0),
         ([("sold: int = 0", "sold: int = 5")], 0),
         ([("= 10", "= 20")], 1),
+        ([('"post": 4', '"post": 5')], 1),
         ([("Final[int] = 10", "ClassVar[int] = 20"), removal("limit")], 0),
     ],
 )
@@ -210,8 +216,9 @@ async def test_the_trial_and_the_node_say_that_an_edited_final_has_no_effect(
     async with nodes_in(tmp_path) as nodes:
         await nodes.start("A", old)
         await nodes.call(old.write.call())
+        await nodes.call(old.lapse.call("a"))
         await nodes.stop("A")
         notes = "\n".join(trial_of(nodes, new).notes)
         await nodes.start("A", new)
     for said in notes, caplog.text:
-        assert said.count("Shop.limit is Final") == warnings
+        assert said.count(" is Final, but") == warnings

@@ -17,7 +17,7 @@ from paxos.state_machine._evaluation.containers import (
     SetShape,
 )
 from paxos.state_machine._evaluation.records import CompositeShape, Field, Step, Unknown
-from paxos.state_machine._evaluation.schema import Schema, SchemaError, StoredField
+from paxos.state_machine._evaluation.schema import Limits, Schema, SchemaError, StoredField
 from paxos.state_machine._evaluation.shapes import (
     Adapted,
     Anything,
@@ -75,6 +75,7 @@ class Builder:
         self.has_renames: set[Shape] = set()
         """The records in which `StoredAs` renames a field."""
 
+        self.limits: dict[str, Limits] = {}
         self._schema = schema
         self._shapes: list[Shape] = []
         self._records: dict[tuple[str, Any, bool], CompositeShape] = {}
@@ -121,6 +122,8 @@ class Builder:
         if is_ambiguous(map(_form_of, members)) or self._would_share_fields(place, members):
             return self._added(self._labeled_union(place, members, example), declared)
         self._schema.declare_kinds(place, list(dict.fromkeys(map(_kind_of, members))))
+        if limits := {_kind_of(it): it.limits for it in members if it.limits}:
+            self.limits[place] = limits
         lacked = self._declare_members(place, members)
         shapes = [self._member(place, member, example, lacked) for member in members]
         if self._schema.stored.places[place].later_kinds:  # a stored int may be read as a float

@@ -1,9 +1,10 @@
 """Compares two schemas: what one release may have written that the other cannot read."""
 
 from collections.abc import Iterator
+from decimal import Decimal
 from typing import NamedTuple
 
-from msgspec import NODEFAULT
+from msgspec import NODEFAULT, UNSET
 
 from paxos.state_machine._evaluation.layout import Layout
 from paxos.state_machine._evaluation.records import CompositeShape
@@ -32,6 +33,7 @@ def release_schema(own: Layout) -> Stored:
     """
     names = {handle.attribute: handle.stored_name for handle in own.handles}
     stored = decode_schema(own.schema_with_handles(names))
+    stored.limits = own.limits
     shapes = [part for shape, _ in own.attributes.values() for part in shape.reachable()]
     for record in [shape for shape in shapes if isinstance(shape, CompositeShape)]:
         for field, entry in zip(record.fields, stored.records[record.place].values(), strict=False):
@@ -60,7 +62,26 @@ def gaps_between(writer: Stored, reader: Stored) -> list[Gap]:
     for place, fields in writer.records.items():
         if place and place in reader.records:
             gaps += _gaps_in_record(place, fields, reader.records[place])
-    return gaps
+    return [*gaps, *_looser_limits(writer, reader)]
+
+
+def _looser_limits(writer: Stored, reader: Stored) -> Iterator[Gap]:
+    if writer.limits is UNSET or reader.limits is UNSET:
+        return
+    for place in sorted(reader.limits.keys() & writer.places.keys()):
+        for kind in writer.places[place].kinds:
+            written = writer.limits.get(place, {}).get(kind, {})
+            for name, limit in reader.limits[place].get(kind, {}).items():
+                if name not in written or not _is_as_strict(name, written[name], limit):
+                    yield Gap(place, f"a value that fails {name}={limit}")
+
+
+def _is_as_strict(name: str, limit: str, other: str) -> bool:
+    if name in {"gt", "ge", "min_length"}:
+        return Decimal(limit) >= Decimal(other)
+    if name in {"lt", "le", "max_length"}:
+        return Decimal(limit) <= Decimal(other)
+    return limit == other
 
 
 def _unknown_values(written: StoredPlace, read: StoredPlace) -> Iterator[str]:

@@ -53,6 +53,7 @@ class Layout:
         self.class_name = cls.__name__
         self.hints = hints
         self.failed_reads = 0
+        self.limits = builder.limits
         self.renames = builder.has_renames
         shapes = [part for shape, _ in self.attributes.values() for part in shape.reachable()]
         records = [shape for shape in shapes if isinstance(shape, CompositeShape)]

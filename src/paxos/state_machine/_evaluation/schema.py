@@ -20,6 +20,9 @@ from paxos.codec._decision import UNREADABLE
 from paxos.codec._decoders import msgpack_decoder
 from paxos.errors import MisuseError
 
+type Limits = dict[str, dict[str, str]]
+"""For each kind at a place, the arguments of its `msgspec.Meta` as text."""
+
 SCHEMA: Final = msgpack.encode("__schema__")
 
 _READ_BY: Final = {
@@ -91,6 +94,9 @@ class Stored(Struct):
 
     handles: dict[str, StoredHandle] | UnsetType = UNSET
     """By their stored names. Only format level 2 has them, because 0.12.0 would drop them."""
+
+    limits: dict[str, Limits] | UnsetType = UNSET
+    """By place. Only the schema of a single release has them, and that is never in the state."""
 
 
 class Handle(NamedTuple):

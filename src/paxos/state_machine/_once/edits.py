@@ -5,10 +5,14 @@ from typing import Annotated, Any, Final, get_args, get_origin
 
 from paxos.state_machine._evaluation.layout import Layout
 from paxos.state_machine._evaluation.schema import check_former_handles
+from paxos.state_machine._evaluation.shapes import Shape
 from paxos.state_machine._once.handles import names_in_force
 from paxos.state_machine._once.recorded import Recorded
-from paxos.state_machine._tree.nodes import join
+from paxos.state_machine._tree.nodes import Node, join, size_of
+from paxos.state_machine._types.equality import are_equal
 from paxos.state_machine._types.stored_as import removed_from
+
+_MAX_GROWTH: Final = 4
 
 
 def check_edits(recorded: Recorded, level: int, former_handles: Collection[str]) -> list[str]:
@@ -37,15 +41,28 @@ def _orphaned_timers(recorded: Recorded, level: int) -> Iterator[str]:
 def _edited_constants(recorded: Recorded, layout: Layout) -> Iterator[str]:
     for name, (shape, (key,)) in layout.attributes.items():
         node = recorded.tree.root.get(key) if isinstance(key, bytes) else None
-        if node is None or shape.is_mutable or not _is_final(layout.hints[name]):
+        if node is None or not _is_final(layout.hints[name]):
             continue
-        initial = recorded.blueprint.initial[name]
-        if join(node) != shape.checked(initial, shape.encode(initial)):
+        if _looks_edited(shape, node, recorded.blueprint.initial[name]):
             yield (
-                f"{layout.class_name}.{name} is Final, but it is state, so the stored value stays, "
-                "and the edit of its default has no effect: for a constant, replace Final with "
-                f'ClassVar, and add `__paxos_removed__ = ("{shape.place}",)`'
+                f"{layout.class_name}.{name} is Final, but it is state, so its stored value "
+                "stays, although its default differs. For a constant, replace Final with ClassVar, "
+                f'and add `__paxos_removed__ = ("{shape.place}",)`. If its default is generated, '
+                "or commands change it, remove Final"
             )
+
+
+def _looks_edited(shape: Shape, stored: Node, default: Any) -> bool:
+    """Whether a stored value differs from its default, unless commands seem to have filled it."""
+    data = shape.checked(default, shape.encode(default))
+    if shape.is_mutable and (not default or size_of(stored) > _MAX_GROWTH * len(data)):
+        return False
+    if join(stored) == data:
+        return False
+    try:  # the order of a set differs between processes
+        return not are_equal(shape.decode(join(stored)), shape.decode(data))
+    except Exception:  # noqa: BLE001 - a `__post_init__` may raise anything
+        return True
 
 
 def _is_final(annotation: Any) -> bool:
