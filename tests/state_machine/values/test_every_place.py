@@ -347,6 +347,21 @@ def test_a_time_whose_offset_would_be_rounded_is_refused(place):
         place(time).write(time(1, tzinfo=timezone(timedelta(seconds=30))))
 
 
+@pytest.mark.parametrize("place", [places.Argument, places.Result])
+@pytest.mark.parametrize(
+    ("item", "good", "bad"),
+    [
+        (Annotated[int, Meta(ge=0)], 1, -1),
+        (Annotated[str, Meta(pattern="a")] | None, "a", "b"),
+        (Annotated[list[int], Meta(max_length=1)], [1], [1, 2]),
+    ],
+)
+def test_one_item_of_a_long_list_that_fails_its_constraint_is_refused(place, item, good, bad):
+    record = defstruct("Record", [("item", item)])
+    with pytest.raises(MisuseError):
+        place(list[record]).write([record(good)] * 500 + [record(bad)])
+
+
 def test_a_value_without_its_label_is_told_the_labels():
     with pytest.raises(MisuseError, match="only key is one of Path, str"):
         places.ObjectValue(Path | str).coder.decode(msgpack.encode("/a"))

@@ -18,7 +18,7 @@ from paxos.codec._decision import MAX_VALUE_BYTES
 from paxos.codec._decoders import msgpack_decoder
 from paxos.errors import MisuseError
 from paxos.state_machine._errors import shown
-from paxos.state_machine._types.codecs import INVALID, codec_for
+from paxos.state_machine._types.codecs import INVALID, SCREENED_BYTES, codec_for
 from paxos.state_machine._types.composites import composite_of
 from paxos.state_machine._types.contents import SCALARS
 from paxos.state_machine._types.descriptions import ContainerType, ScalarType, TupleType, Type
@@ -63,6 +63,7 @@ class Parameters:
         self._all = codec_for(self.struct, where)
         self._decode: Callable[[Any], Struct] = self._all.read
         self._checked = [it for it in self.codecs.items() if not _is_verbatim(it[1].type)]
+        self._required = {it.name for it in parameters if it.default is Parameter.empty}
         self._is_plain = (
             all(codec.is_plain for codec in self.codecs.values()) and not self._all.renames
         )
@@ -123,11 +124,17 @@ class Parameters:
             data = encode_any(given)
         else:
             data = map_of([(encode_any(name), self._dump(name, it)) for name, it in given.items()])
-        arguments = self._decode(data)
-        for name, codec in self._checked:
-            if name in given:
-                codec.check(given[name], getattr(arguments, name))
+        if len(data) < SCREENED_BYTES or not self._needs_no_check(given):
+            arguments = self._decode(data)
+            for name, codec in self._checked:
+                if name in given:
+                    codec.check(given[name], getattr(arguments, name))
         return data if self._is_plain else self._all.with_stored_names(data)
+
+    def _needs_no_check(self, given: dict[str, object]) -> bool:
+        if not self._checked or self._versioned or not self._required.issubset(given):
+            return False
+        return all(self.codecs[name].needs_no_check(it) for name, it in given.items())
 
     def _dump(self, name: str, value: object) -> bytes:
         dump = self.codecs[name].dump

@@ -20,7 +20,9 @@ from paxos.state_machine._types.descriptions import (
     AnyType,
     ChoiceType,
     CompositeType,
+    ContainerType,
     Names,
+    ScalarType,
     Type,
     describe,
 )
@@ -43,7 +45,7 @@ INVALID: Final = (TypeError, AttributeError, OverflowError, *UNREADABLE)
 INVALID_TYPE: Final = (TypeError, ValueError, NameError, NotImplementedError)
 """What `Codec` raises for a type that is not supported."""
 
-_SCREENED_BYTES: Final = 500
+SCREENED_BYTES: Final = 500
 """For a smaller value, decoding and comparing is faster than a `Screen`."""
 
 
@@ -71,8 +73,12 @@ class Codec[T]:
             _check_supported(each)
         composites = self.type.composites
         self.has_models = any(each.composite.is_model for each in composites)
+        self._has_plain_models = self.has_models and not self.type.leading_to(needs_writer)
         self.renames = any(map(_needs_renaming, composites))
         """Whether the stored names of fields differ from those that `read` expects."""
+
+        self.has_reliable_equality = all(map(_compares_everything, self.type.reachable))
+        """Whether `==`, which is much faster than `check_round_trip`, notices every change."""
 
         reader = Reader(self.type)
         self.is_native = reader.is_native
@@ -105,13 +111,14 @@ class Codec[T]:
 
     def encode(self, value: T) -> bytes:
         """Encode a value with its stored names, unless it would be read back as something else."""
-        return self.with_stored_names(self.checked(value))
+        data = self.checked(value)
+        return self.with_stored_names(data) if self.renames else data
 
     def checked(self, value: T) -> bytes:
         """Like `dump`, unless the value would be read back as something else."""
         # In the usual order, the comparison would narrow `value` to items of an unknown type.
         data = self.dump(in_order(value) if OrderedDict is type(value) else value)
-        if len(data) < _SCREENED_BYTES or self._has_any or not self._is_exact(value):
+        if len(data) < SCREENED_BYTES or not self.needs_no_check(value):
             self.check(value, self.read(data))
         return data
 
@@ -121,6 +128,10 @@ class Codec[T]:
             return
         if not self._is_exact(value) and not is_exact_copy(value, decoded):
             check_round_trip(value, decoded, self.type, Conversions.OUTSIDE_MODELS)
+
+    def needs_no_check(self, value: object) -> bool:
+        """Whether a value that can be encoded is sure to be read back intact."""
+        return not self._has_any and self._is_exact(value)
 
     def _is_exact(self, value: object) -> bool:
         return self._screen is not None and self._screen.passes(value)
@@ -139,6 +150,8 @@ class Codec[T]:
 
     def check_fields(self, data: bytes, decoded: T) -> None:
         """Raise `ValidationError` if `read` has skipped a field."""
+        if self._has_plain_models and encode_any(decoded) == data:  # `dump` may be much slower
+            return
         own = self.dump(decoded)
         if own != data:
             serialized = layouts.unknown_fields(own, self.type) if self.has_models else []
@@ -170,11 +183,6 @@ class Codec[T]:
         if not self.renames or (self.differences(data) and not self.differences(data, Names.OWN)):
             return data
         return self.with_own_names(data)
-
-    @cached_property
-    def has_reliable_equality(self) -> bool:
-        """Whether `==`, which is much faster than `check_round_trip`, notices every change."""
-        return all(map(_compares_everything, self.type.reachable))
 
     @cached_property
     def _has_any(self) -> bool:
@@ -258,7 +266,8 @@ def _compares_everything(declared: Type) -> bool:
 
 
 def _is_inert(declared: Type) -> bool:
-    """Whether decoding runs none of the user's code, and checks nothing but classes."""
+    """Whether decoding runs none of the user's code, and checks only what a `Screen` does."""
     if isinstance(declared, CompositeType):
         return declared.composite.is_native and declared.composite.post_init is None
-    return not declared.constraints and not is_json_value(declared.plain)
+    is_screened = isinstance(declared, ScalarType | ContainerType) or not declared.constraints
+    return is_screened and not is_json_value(declared.plain)

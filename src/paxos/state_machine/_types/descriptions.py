@@ -106,6 +106,13 @@ class Type:
             return self.plain
         return cast("Any", Annotated)[self.plain, *self.constraints]
 
+    @property
+    def limits(self) -> dict[str, str]:
+        """The arguments of its constraints that refuse values, as text."""
+        names = (*_BOUNDS, "pattern", "tz")
+        found = [(name, getattr(meta, name)) for meta in self.constraints for name in names]
+        return {name: str(limit) for name, limit in found if limit is not None}
+
     @cached_property
     def reachable(self) -> list[Type]:
         """This type and all that it contains, each once."""

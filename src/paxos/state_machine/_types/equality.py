@@ -33,7 +33,7 @@ def is_exact_copy(one: Any, other: Any, depth: int = 16) -> bool:
         return False
     if cls is set or cls is frozenset:
         return _have_same_keys(one, other)
-    if cls is list or cls is tuple:
+    if cls is list or cls is tuple or (tuple in cls.__mro__ and hasattr(cls, "_fields")):
         return len(one) == len(other) and _are_exact_copies(one, other, depth)
     if cls is dict or cls is FROZEN_DICT:
         if not _have_same_keys(one, other):
@@ -128,15 +128,19 @@ def _field_reader(cls: Any) -> Callable[[Any], Fields] | None:
         return dict
     if is_model_class(cls):
         return model_fields
-    if hasattr(cls, "__struct_fields__"):
-        names = list(cls.__struct_fields__)
-    elif hasattr(cls, "__attrs_attrs__"):
-        names = [field.name for field in cls.__attrs_attrs__]
-    elif is_dataclass(cls):
-        names = [field.name for field in fields(cls)]
-    else:
+    names = field_names(cls)
+    if names is None:
         return None
     return lambda value: {name: getattr(value, name) for name in names if hasattr(value, name)}
+
+
+def field_names(cls: Any) -> list[str] | None:
+    """Return the fields of a struct, an attrs class or a dataclass. This resolves no types."""
+    if hasattr(cls, "__struct_fields__"):
+        return list(cls.__struct_fields__)
+    if hasattr(cls, "__attrs_attrs__"):
+        return [field.name for field in cls.__attrs_attrs__]
+    return [field.name for field in fields(cls)] if is_dataclass(cls) else None
 
 
 def canonical(value: object) -> object:

@@ -1,4 +1,4 @@
-"""A quick test of whether a value has exactly its declared classes.
+"""A quick test of whether a value has exactly its declared classes, within their constraints.
 
 Each step handles one field of all items, so that its loop runs in C.
 """
@@ -7,12 +7,16 @@ from collections.abc import Callable, Container, Iterable
 from datetime import UTC, time
 from itertools import chain
 from operator import attrgetter, itemgetter, methodcaller
-from typing import Any, Final
+from typing import Any, Final, cast
 
+from msgspec import ValidationError
+
+from paxos.codec._decoders import convert
 from paxos.state_machine._types.descriptions import (
     ChoiceType,
     CollectionType,
     CompositeType,
+    ContainerType,
     MappingType,
     ScalarType,
     TupleType,
@@ -41,6 +45,7 @@ class Screen:
         self._root = root
         self._relevant = relevant
         self._columns = {each: self._columns_of(each) for each in root.composites}
+        self._plain_classes = {each: _plain_classes_of(each) for each in root.reachable}
         self._tests: dict[type, _Test] = {
             ScalarType: _are_scalars,
             ChoiceType: _are_choices,
@@ -60,18 +65,29 @@ class Screen:
         """Whether msgspec alone stores these parts of a value as they are. It must be finite."""
         try:
             return self._all_pass(self._root, [value])
-        except AttributeError, LookupError, TypeError:  # a field is absent, or a zone unhashable
+        except AttributeError, LookupError, TypeError, ValidationError:
+            # A field is absent, a zone is unhashable, or a constraint fails.
             return False
 
     def _all_pass(self, declared: Type, found: Iterable[Any]) -> bool:
         if declared not in self._relevant:
             return True
         values = list(found)
-        return not values or self._tests.get(type(declared), _are_instances)(declared, values)
+        if values and not self._tests.get(type(declared), _are_instances)(declared, values):
+            return False
+        return not declared.constraints or _are_within_limits(declared, values)
+
+    def _are_plain(self, declared: Type, found: Iterable[Any]) -> bool:
+        """Whether their classes alone let these values pass. This is the usual, and quick, case."""
+        classes = self._plain_classes[declared]
+        return bool(classes) and classes.issuperset(map(type, found))
 
     def _are_collections(self, declared: CollectionType, values: list[Any]) -> bool:
-        items = chain.from_iterable(values)
-        return _are_instances(declared, values) and self._all_pass(declared.item, items)
+        if not _are_instances(declared, values):
+            return False
+        if self._are_plain(declared.item, chain.from_iterable(values)):
+            return True
+        return self._all_pass(declared.item, chain.from_iterable(values))
 
     def _are_mappings(self, declared: MappingType, values: list[Any]) -> bool:
         if not _are_instances(declared, values):
@@ -92,9 +108,8 @@ class Screen:
         if is_dict and set(map(len, values)) != {len(declared.fields)}:
             return False
         for getter, part in self._columns[declared]:
-            is_plain = part.form in _PLAIN_FORMS or (isinstance(part, ChoiceType) and part.is_enum)
-            if is_plain and {part.cls}.issuperset(map(type, map(getter, values))):
-                continue  # this saves most of the calls
+            if self._are_plain(part, map(getter, values)):
+                continue
             if not self._all_pass(part, map(getter, values)):
                 return False
         return True
@@ -110,8 +125,28 @@ class Screen:
         return True
 
 
+def _plain_classes_of(declared: Type) -> frozenset[type]:
+    """Return the classes all of whose instances pass as this type."""
+    classes: set[type] = set()
+    for member in declared.members:
+        is_enum = isinstance(member, ChoiceType) and member.is_enum
+        if (is_enum or member.form in _PLAIN_FORMS) and not member.constraints:
+            classes.add(member.cls)
+    return frozenset(classes)
+
+
 def _are_instances(declared: Type, values: list[Any]) -> bool:
     return set(map(type, values)) == {declared.cls}
+
+
+def _are_within_limits(declared: Type, values: list[Any]) -> bool:
+    if isinstance(declared, ContainerType):
+        least, greatest = declared.lengths
+        lengths = set(map(len, values))
+        return all(least <= it and (greatest is None or it <= greatest) for it in lengths)
+    if isinstance(declared, ScalarType):
+        convert(values, cast("Any", list)[declared.annotation])
+    return True
 
 
 def _are_scalars(declared: ScalarType, values: list[Any]) -> bool:

@@ -6,17 +6,15 @@ it crashes the process.
 
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import fields, is_dataclass
 from functools import lru_cache
 from itertools import batched, chain, compress, repeat
 from math import inf
 from operator import is_
 from typing import Any, Final
 
-from msgspec import Struct
-
 from paxos.state_machine._types.builtin_types import FROZEN_DICT
 from paxos.state_machine._types.contents import SCALARS
+from paxos.state_machine._types.equality import field_names
 
 _DICTS: Final = frozenset[type]({Counter, OrderedDict, defaultdict, dict})
 
@@ -33,12 +31,38 @@ _MAX_DEPTH: Final = 100
 _BATCH: Final = 4096
 """How many items of each level are listed at a time, so that the estimate needs little memory."""
 
+_FIXED: Final = SCALARS - _SIZED
+_FEW: Final = 128
+_SHORT: Final = _MARGIN // _FEW
+
 _values_of: Final[Callable[[Any], Iterable[Any]]] = vars(dict)["values"]
 
 
 def is_far_larger(value: object, limit: int) -> bool:
     """Whether a value has far more items, characters and bytes than this, with all its parts."""
+    if _is_small(value):
+        return False
     return _room_after((value,), limit + max(limit, _MARGIN), 0) < 0
+
+
+def _is_small(value: object) -> bool:
+    """Whether a value has a few short parts. For these, a plain loop is many times faster."""
+    parts: list[Any] = [value]
+    for part in parts:  # grows during the loop
+        kind: Any = type(part)
+        if kind in _FIXED or (kind in SCALARS and len(part) < _SHORT):
+            continue
+        if kind in _SIZED and len(part) >= _FEW:
+            return False
+        if kind in CONTAINERS:
+            parts += part
+            if kind in _DICTS or kind is FROZEN_DICT:
+                parts += part.values()
+        else:
+            parts += [getattr(part, name, None) for name in _fields_of(kind)]
+        if len(parts) > _FEW:
+            return False
+    return True
 
 
 def _room_after(batch: tuple[Any, ...], room: float, depth: int) -> float:
@@ -70,12 +94,6 @@ def _room_after(batch: tuple[Any, ...], room: float, depth: int) -> float:
 @lru_cache(maxsize=1024)
 def _fields_of(kind: Any) -> Sequence[str]:
     """Return the fields of a record class. Its other attributes may refer to anything."""
-    if is_dataclass(kind):
-        return [field.name for field in fields(kind)]
-    if issubclass(kind, Struct):
-        return list(kind.__struct_fields__)
     if tuple in kind.__mro__:
         return getattr(kind, "_fields", ())
-    if hasattr(kind, "__attrs_attrs__"):
-        return [field.name for field in kind.__attrs_attrs__]
-    return list(getattr(kind, "__pydantic_fields__", ()))
+    return field_names(kind) or list(getattr(kind, "__pydantic_fields__", ()))
