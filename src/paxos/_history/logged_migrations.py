@@ -57,7 +57,7 @@ def apply_migrations(
         except CommandError:
             return Outcome(None, request.number, Verdict.REJECTED, REFUSED.encode())
         activate(last)
-    # The record of a run can tell this verdict from a failure, unlike `ACTIVATED`.
+    # The file of results can tell this verdict from a failure, unlike `ACTIVATED`.
     return Outcome(None, request.number, Verdict.ANSWERED)
 
 

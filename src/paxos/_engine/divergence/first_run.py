@@ -57,7 +57,7 @@ class Code(Struct, frozen=True, omit_defaults=True):
 
 
 class FirstRunOwner(NamedTuple):
-    """The node that a record belongs to, and the name of its state machine."""
+    """The node that the file belongs to, and the name of its state machine."""
 
     incarnation: str
     machine: str

@@ -177,7 +177,7 @@ class Monitor:
         verdict = self.containment.verdict or UNSET
         return replace(report, verdict=verdict, log_end=self._service.node.log.slots.end)
 
-    # The record.
+    # The file of results.
 
     def _on_change(self) -> None:
         if self.replay.is_unreported:

@@ -1,4 +1,4 @@
-"""Compares each entry that a node applies again with the record of its first run.
+"""Compares each entry that a node applies again with the results of its first run.
 
 Any difference stops the node before it becomes permanent, unless the operator has accepted that.
 """
@@ -114,7 +114,7 @@ class ReplayCheck:
         """The commands that no longer decode, and where each was first found."""
 
         self.doubtful: dict[str, str] = {}
-        """The same, if there is no record of whether they ever did. Until a snapshot covers
+        """The same, if it is not known whether they ever did. Until a snapshot covers
         them, this replay may be wrong, and so is not recorded.
         """
 

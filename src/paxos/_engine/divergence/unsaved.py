@@ -1,4 +1,4 @@
-"""Collects what a node has yet to add to its record of results."""
+"""Collects what a node has yet to add to its file of results."""
 
 from paxos._engine.divergence.findings import Difference
 from paxos._engine.divergence.first_run import Code, FirstRun, Page, Result, Sample

@@ -26,7 +26,7 @@ class MonitorWorld(Protocol):
     def feed(self, input: ServiceInput) -> None:
         """Pass an input to the service."""
 
-    def save(self, record: FirstRun, done: Callable[[], None]) -> None:
+    def save(self, first_run: FirstRun, done: Callable[[], None]) -> None:
         """Add to the file of results."""
 
     def save_history(self, history: NodeHistory) -> None:

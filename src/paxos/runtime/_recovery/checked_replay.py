@@ -78,7 +78,7 @@ class CheckedReplay:
 
     @property
     def has_recorded_votes(self) -> bool:
-        """Whether the record covers entries that are not known to be chosen, as after a kill."""
+        """Whether the results cover entries that are not known to be chosen, as after a kill."""
         return self._check.recorded_below > self._store.chosen_below
 
     def replay_votes(self) -> None:
@@ -143,7 +143,7 @@ class CheckedReplay:
         disk_thread.perform(save, lambda _result, _error: None)  # `save` logs a failure
 
     def _read_own_state(self, checksummer: Checksummer) -> Iterator[bool]:
-        """Yield True after each step. For timers and jobs, each entry's record suffices."""
+        """Yield True after each step. For timers and jobs, each entry's result suffices."""
         with suppress(MachineError):  # the next snapshot reports it
             for _ in checksummer.read_in_steps(OWN, own_machine(self._replica.machine)):
                 yield True
@@ -186,7 +186,7 @@ class CheckedReplay:
         return self._file.is_quick(first_run, self._snapshot_below)
 
     def save(self, first_run: FirstRun, *, sync: bool = False) -> None:
-        """Add a page to the record."""
+        """Add a page to the file of results."""
         self._file.save(first_run, self._snapshot_below, sync=sync)
 
     @property

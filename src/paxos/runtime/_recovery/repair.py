@@ -106,7 +106,7 @@ async def _install(
 
 
 def _set_state_aside(data_dir: Path) -> bool:
-    """Keep a copy of the losing side, and drop its record. Return whether the copy is new."""
+    """Keep a copy of the losing side, and drop its results. Return whether the copy is new."""
     disk = real_disk()
     keep_replaced_database(data_dir)  # or its request would count for the present one
     was_copied = not _is_already_kept(disk, data_dir)
