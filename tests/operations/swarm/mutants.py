@@ -191,7 +191,7 @@ def answers_without_changes():
     """Records answer their callers, but those of `Shop.buy` change nothing."""
     real_apply = Tree.apply
     return patch.object(
-        Tree, "apply", lambda tree, it: [] if b"paid" in it else real_apply(tree, it)
+        Tree, "apply", lambda tree, it, *rest: [] if b"paid" in it else real_apply(tree, it, *rest)
     )
 
 

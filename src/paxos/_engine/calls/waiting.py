@@ -1,10 +1,11 @@
 """The clients that wait for the outcomes of commands."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 
 from paxos._engine.events import Client, Outputs
 from paxos._engine.pacing.delay_window import REQUEST_COST
-from paxos._wire.rpc import LogReply
+from paxos._wire.rpc import Answered, LogReply
+from paxos.state_machine._calls.sessions import Outcome
 
 REQUEST_BYTES = 4096
 """Every this many bytes of pending requests count as one more request, which bounds memory."""
@@ -52,6 +53,18 @@ class WaitingClients:
             return True
         clients.append((client, number))
         return False
+
+    def send_outcomes(self, requests: Sequence[bytes], outcomes: Iterable[Outcome]) -> int:
+        """Reply to all clients that wait for these requests, and return their number."""
+        pending = self._commands.keys() & requests
+        self.urgent -= pending
+        self.command_cost -= sum(map(len, pending)) + REQUEST_COST * len(pending)
+        replies = self._out.replies
+        earlier_replies = len(replies)
+        for request, outcome in zip(requests, outcomes, strict=True):
+            for client, number in self._commands.pop(request, ()):
+                replies.append((client, Answered(number, outcome)))
+        return len(replies) - earlier_replies
 
     def give_up(self, requests: Iterable[bytes], reply: Callable[[int], LogReply]) -> None:
         """Send this reply to all clients that wait for these requests."""

@@ -26,7 +26,7 @@ from paxos._engine.once.runner import Runner, name_of_task
 from paxos._engine.reports.stats import Stats
 from paxos._engine.storage.activations import Activations
 from paxos._wire.reports import RunningMigration
-from paxos._wire.rpc import Answered, ClusterFull, Declined, LogReply, Submit, Unclear
+from paxos._wire.rpc import ClusterFull, Declined, LogReply, Submit, Unclear
 from paxos.heartbeat import NEVER
 from paxos.log.log_node import LogMachine
 from paxos.state_machine._calls.composite import own_machine
@@ -441,11 +441,9 @@ class Pipeline:
         """Return a client that waits for a task, or None."""
         return self._clients.first_for(task.request)
 
-    def answer(self, task: Task, outcome: Outcome) -> None:
-        """Reply with the outcome that the log has given a task."""
-        for client, number in self._clients.pop(task.request):
-            self._out.replies.append((client, Answered(number, outcome)))
-            self._answered += 1
+    def answer(self, requests: list[bytes], outcomes: list[Outcome]) -> None:
+        """Reply with the outcomes that the log has given these requests."""
+        self._answered += self._clients.send_outcomes(requests, outcomes)
 
     def refuse(self, task: Task, error: BaseException | None) -> None:
         """Reply that a task was not recorded, because of this error, or else for lack of room."""

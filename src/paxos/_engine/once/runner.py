@@ -1,7 +1,8 @@
 """Runs the leader's tasks, one job at a time, and follows their records through the log."""
 
 from collections import deque
-from operator import attrgetter
+from itertools import compress
+from operator import attrgetter, not_
 from typing import Final, Protocol
 
 from paxos._engine.events import Abandon, Client, Note, Outputs
@@ -23,6 +24,7 @@ OVERTIME: Final = 0.1
 """Seconds between two looks at an overdue job that is between two commands."""
 
 _command_of: Final = attrgetter("command")
+_request_of: Final = attrgetter("request")
 
 
 class Callers(Protocol):
@@ -31,8 +33,8 @@ class Callers(Protocol):
     def client_of(self, task: Task) -> Client:
         """Return a client that waits for a task, or None."""
 
-    def answer(self, task: Task, outcome: Outcome) -> None:
-        """Reply with the outcome that the log has given a task."""
+    def answer(self, requests: list[bytes], outcomes: list[Outcome]) -> None:
+        """Reply with the outcomes that the log has given these requests."""
 
     def refuse(self, task: Task, error: BaseException | None) -> None:
         """Reply that a task was not recorded, because of this error, or else for lack of room."""
@@ -195,15 +197,14 @@ class Runner:
         proposed = None if chain is None else chain.applied(part)
         if chain is None or proposed is None:
             return
-        void: list[Task] = []
-        for task, step, outcome in zip(proposed.tasks, proposed.steps, outcomes, strict=False):
-            if outcome is None:
-                void.append(task)
-            elif outcome.verdict is Verdict.TOO_LARGE and not outcome.repeated:  # send it once
-                whole = Outcome(outcome.session, outcome.sequence, Verdict.ANSWERED, step.answer)
-                self._callers.answer(task, whole)
-            else:
-                self._callers.answer(task, outcome)
+        requests = [*map(_request_of, compress(proposed.tasks, outcomes))]
+        answers = [
+            _whole(outcome, step) if outcome.verdict is Verdict.TOO_LARGE else outcome
+            for step, outcome in zip(proposed.steps, outcomes, strict=False)
+            if outcome is not None
+        ]
+        self._callers.answer(requests, answers)
+        void = [*compress(proposed.tasks, map(not_, outcomes))]
         if chain.recorded.last != proposed.last:
             void += proposed.tasks[len(outcomes) :]
             self.start_over()
@@ -224,6 +225,13 @@ class Runner:
     def _run_next(self, tasks: list[Task]) -> None:
         """Put calls first in line. A timer stays due, and so gets a new task, behind the calls."""
         self.waiting.extendleft(task for task in reversed(tasks) if task.request)
+
+
+def _whole(outcome: Outcome, step: RecordStep) -> Outcome:
+    """Restore a result that is too large to cache, so that it is sent once."""
+    if outcome.repeated:
+        return outcome
+    return Outcome(outcome.session, outcome.sequence, Verdict.ANSWERED, step.answer)
 
 
 def name_of_task(task: Task) -> str:

@@ -81,7 +81,7 @@ class _HastyRunner(Runner):
             step = run.step
             if step is not None and isinstance(call, ClientCall) and self._is_job_wanted:
                 outcome = Outcome(call.session, call.sequence, step.verdict, step.answer)
-                self._callers.answer(task, outcome)
+                self._callers.answer([task.request], [outcome])
         super()._record(job, runs, now)
 
 
