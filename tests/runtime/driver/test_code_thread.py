@@ -5,7 +5,9 @@ import os
 import sys
 import threading
 import time
+from collections import deque
 from contextlib import suppress
+from itertools import accumulate
 
 import pytest
 
@@ -247,3 +249,63 @@ def test_a_child_that_is_forked_during_a_slow_job_has_the_usual_switch_interval(
 
     _, status = os.waitpid(asyncio.run(test()), 0)
     assert status == 0
+
+
+class SimulatedJobs:
+    """Stands in for the clock, and for the lock at which the event loop waits for a worker."""
+
+    PACING = Pacing(wait=1 / 512, batch_wait=1 / 64)
+
+    def __init__(self, worker):
+        self.now = 0.0
+        self._worker = worker
+        self._ends = deque()
+        worker._ended = self
+
+    def blocked_by(self, durations):
+        """Return for how many seconds the event loop waits for a job with such calls."""
+        began = self.now
+        self._ends = deque(began + end for end in accumulate(durations))
+        self._worker._finished_calls = 0
+        self._worker.wait(self.PACING, lambda: None)
+        return self.now - began
+
+    def acquire(self, timeout=0.0, **_):
+        self.now = min(self.now + timeout, self._ends[-1])
+        while self._ends and self._ends[0] <= self.now:
+            self._ends.popleft()
+            self._worker._must_stop()
+        return not self._ends
+
+
+@pytest.fixture
+def jobs(monkeypatch):
+    worker = code_thread._Worker("code", turn=1.0)
+    simulated = SimulatedJobs(worker)
+    monkeypatch.setattr(code_thread, "perf_counter", lambda: simulated.now)
+    yield simulated
+    worker.close()
+    worker.join()
+
+
+QUICK = 1 / 8192
+
+
+def test_the_event_loop_waits_for_a_whole_batch_of_quick_calls(jobs):
+    assert jobs.blocked_by([QUICK] * 64) == 64 * QUICK
+
+
+def test_the_event_loop_waits_only_for_a_moment_for_slow_calls(jobs):
+    assert jobs.blocked_by([0.003] * 4) == jobs.PACING.wait
+
+
+def test_the_event_loop_stops_waiting_for_a_long_batch(jobs):
+    assert jobs.blocked_by([QUICK] * 1000) == jobs.PACING.batch_wait
+
+
+def test_the_event_loop_is_free_for_as_long_as_it_has_waited_for_a_batch(jobs):
+    jobs.blocked_by([QUICK] * 64)
+    jobs.now += 60 * QUICK
+    assert jobs.blocked_by([QUICK] * 64) == pytest.approx(jobs.PACING.wait)
+    jobs.now += 64 * QUICK
+    assert jobs.blocked_by([QUICK] * 64) == pytest.approx(64 * QUICK)

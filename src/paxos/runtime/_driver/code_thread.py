@@ -1,7 +1,8 @@
 """A thread for the user's commands or queries, so that a slow one does not block the event loop.
 
 Most jobs take microseconds, and waking the event loop afterward would cost more than they do. So
-the event loop blocks for a moment first.
+the event loop blocks for a moment first. It blocks longer for a batch of quick commands, which it
+would otherwise slow down by competing for the GIL.
 """
 
 import _thread
@@ -11,6 +12,7 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from math import inf
 from time import perf_counter
 from typing import Final, NamedTuple, TypeAlias
 
@@ -38,6 +40,9 @@ SHORT_SWITCH_INTERVAL: Final = 0.0002
 """After each system call, the event loop waits this many seconds for a computing job's GIL.
 Python's default is 25 times as long."""
 
+QUICK_CALL: Final = 0.001
+"""Each call that a job has finished earns it this many seconds of the `batch_wait`."""
+
 DEBUGGER_INTERVAL: Final = 0.05
 """Seconds between two looks for a debugger, during an `extra_wait`."""
 
@@ -56,6 +61,10 @@ class Pacing(NamedTuple):
 
     extra_wait: float = 0.0
     """How much longer the event loop blocks. The time at a breakpoint does not count."""
+
+    batch_wait: float = 0.0
+    """How long it blocks in all, while the job keeps finishing quick calls. It is then free for as
+    long as it has blocked, so that a series of jobs does not starve it."""
 
 
 class _SwitchInterval:
@@ -109,6 +118,10 @@ class _Worker:
         self.is_alive = True
         self._turn = turn
         self._turn_ends = 0.0
+        self._finished_calls = 0
+        self._free_until = -inf
+        """No job that begins before this gets the `batch_wait`."""
+
         self._is_closed = False
         self._was_interrupted = False
         self._job: CodeJob | None = None
@@ -167,6 +180,8 @@ class _Worker:
             self.error = error
 
     def _must_stop(self) -> bool:
+        """A job asks this after each call."""
+        self._finished_calls += 1
         return self._is_closed or perf_counter() >= self._turn_ends
 
     def _report_end(self) -> None:
@@ -181,11 +196,14 @@ class _Worker:
 
     def begin(self, job: CodeJob) -> None:
         self._job = job
+        self._finished_calls = 0
         self._has_work.release()
 
     def wait(self, pacing: Pacing, wake: Callable[[], object]) -> bool:
         """Return whether the job has ended in time. If not, this thread calls `wake` later."""
         if self._ended.acquire(timeout=pacing.wait) or self._wait_longer(pacing.extra_wait):
+            return True
+        if self._wait_for_batch(pacing):
             return True
         with self._handoff:
             has_ended = self._ended.acquire(blocking=False)
@@ -201,6 +219,23 @@ class _Worker:
             if ident is None or not is_in_debugger(ident):
                 seconds -= DEBUGGER_INTERVAL
         return False
+
+    def _wait_for_batch(self, pacing: Pacing) -> bool:
+        """Go on waiting, for as long as the calls that the job has finished pay for it."""
+        now = perf_counter()
+        began = now - pacing.wait
+        if began < self._free_until:
+            return False
+        has_ended = False
+        while not has_ended:
+            earned = pacing.wait + self._finished_calls * QUICK_CALL
+            seconds = began + min(earned, pacing.batch_wait) - now
+            if seconds <= 0:
+                break
+            has_ended = self._ended.acquire(timeout=seconds)
+            now = perf_counter()
+        self._free_until = now + (now - began)
+        return has_ended
 
     def close(self) -> None:
         self._is_closed = True
