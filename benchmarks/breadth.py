@@ -1,6 +1,6 @@
 """Times each feature through each interface, in turns with etcd or Redis on the same work.
 
-    python benchmarks/breadth.py [--before CHECKOUT] [--only PATTERN] [--page FILE]
+    python benchmarks/breadth.py [--before CHECKOUT] [--only PATTERN] [--scale N | --page FILE]
 
 It needs Linux, `etcd`, `etcdctl` and `redis-server`, and the packages of `requirements/peers.txt`.
 Plain Paxos and etcd have three nodes, and the clients talk to the leader. Redis has one, with
@@ -24,11 +24,15 @@ from statistics import median
 from typing import Any, NamedTuple
 
 from breadth_clients import LARGE
-from breadth_systems import TEXT, Cost, Etcd, Paxos, Redis, System
+from breadth_systems import TEXT, Client, Cost, Etcd, Paxos, Redis, Sizes, System
 from report import Row, filled, table
 
 SOURCE = Path(__file__).parent.parent / "src"
 MIN_ROUNDS = 3
+ORDERS = 20_000
+
+MAX_OPERATIONS = 1000
+"""Our limit for the reads and writes of a transaction."""
 
 type Turn = Callable[[Any], Cost]
 """Measures an operation on a system."""
@@ -41,6 +45,9 @@ class Feature(NamedTuple):
     ours: Mapping[str, Turn]
     theirs: Turn
 
+    is_new: bool = False
+    """Whether the previous release lacks it."""
+
 
 class Suite(NamedTuple):
     """Features that share their servers. No others run meanwhile."""
@@ -48,18 +55,23 @@ class Suite(NamedTuple):
     peer: type[System]
     peer_name: str
     features: Sequence[Feature]
+    sizes: Sizes = Sizes()
 
 
-OBJECTS = {"asyncio": "with_asyncio", "blocking": "blocking", "`join`": "joined"}
+REMOTE = {"asyncio": "with_asyncio", "blocking": "blocking"}
+OBJECTS = REMOTE | {"`join`": "joined"}
 CLASSES = {"class": "in_memory", "SQLite": "in_sqlite"}
 """The attribute of `Paxos` that is the client of each interface."""
 
 
-def calls(clients: Mapping[str, str], peer: str, title: str, *work: Any) -> Feature:
+def calls(
+    clients: Mapping[str, str], peer: str, title: str, *work: Any, how: Any = Client.turn
+) -> Feature:
     """Describe a feature of `breadth_clients.py`. `work` is its operation, size and callers."""
 
     def turn(client: str, system: System) -> Cost:
-        return getattr(system, client).turn(*work)
+        cost: Cost = how(getattr(system, client), *work)
+        return cost
 
     ours = {interface: partial(turn, client) for interface, client in clients.items()}
     return Feature(title, ours, partial(turn, peer))
@@ -74,9 +86,20 @@ def procedure(title: str, method: str, interface: str = "CLI") -> Feature:
 
 
 on_objects = partial(calls, OBJECTS, "client")
+on_remote = partial(calls, REMOTE, "client")
 on_classes = partial(calls, CLASSES, "client")
 on_limits = partial(calls, {"`limits`": "plugins"}, "plugins")
 on_celery = partial(calls, {"Celery": "plugins"}, "plugins")
+
+
+def scans(orders: int) -> list[Feature]:
+    return [
+        on_classes(f"query that scans {orders:,} records", "owed", orders, how=Client.scan),
+        on_classes(
+            f"command that scans {orders:,} records", "pay_largest", orders, how=Client.scan
+        ),
+    ]
+
 
 OBJECT_FEATURES = [
     on_objects("get", "get", 100),
@@ -98,7 +121,7 @@ OBJECT_FEATURES = [
     on_objects("lock and release, 8 callers", "lock", 1, 8),
     on_objects("queue 1 job", "queue", 1),
     on_objects("queue 100 jobs", "queue", 100),
-    calls({"asyncio": "with_asyncio", "blocking": "blocking"}, "client", "connect", "connect", 1),
+    on_remote("connect", "connect", 1),
     # The remaining ones leave work behind: snapshots, compactions and watchers.
     on_objects("write 100 keys", "update", 100),
     on_objects("notify 1 watcher", "watch", 1),
@@ -113,6 +136,12 @@ CLASS_FEATURES = [
     on_classes("query, 64 callers", "get", 100, 64),
     on_classes("command", "insert", 100),
     on_classes("command, 64 callers", "insert", 100, 64),
+    *scans(ORDERS),
+]
+ETCD_GET = methodcaller("command", "get values/100")
+STATE_FEATURES = [
+    Feature("get from a class", {"CLI": Paxos.state}, ETCD_GET, is_new=True),
+    Feature("get from SQLite", {"CLI": Paxos.sql}, ETCD_GET, is_new=True),
 ]
 COMMAND_FEATURES = [
     commands("get", "objects get values 100", "get values/100"),
@@ -149,9 +178,38 @@ SUITES = [
     Suite(Etcd, "etcd", OBJECT_FEATURES),
     Suite(Etcd, "etcd", CLASS_FEATURES),
     Suite(Etcd, "etcd", COMMAND_FEATURES),
+    Suite(Etcd, "etcd", STATE_FEATURES),
     Suite(Etcd, "etcd", FAULT_FEATURES),
     Suite(Redis, "Redis", PLUGIN_FEATURES),
 ]
+
+
+def scaled_suites(scale: int) -> list[Suite]:
+    """Return the features with the most bulk, at a multiple of their usual size."""
+    jobs = min(100 * scale, MAX_OPERATIONS)
+    keys = min(100 * scale, MAX_OPERATIONS // 2)  # each is read and written
+    large = LARGE * scale
+    on_small_state = [
+        on_remote(f"get, {8 * scale} callers", "get", 100, 8 * scale),
+        on_remote(f"set, {8 * scale} callers", "set", 100, 8 * scale),
+        on_remote(f"transaction on {2 * scale} keys", "transaction", 2 * scale),
+        on_remote(f"transaction on {keys:,} keys", "transaction", keys),
+        on_remote(f"queue {jobs:,} jobs", "queue", jobs),
+        on_remote(f"notify {scale} watchers", "watch", scale),
+    ]
+    of_classes = [
+        on_classes(f"command, {64 * scale:,} callers", "insert", 100, 64 * scale),
+        *scans(ORDERS * scale),
+    ]
+    on_large_state = [
+        on_remote(f"copy {large:,} keys", "copy", large),
+        procedure(f"restart with {large:,} keys", "restart"),
+    ]
+    return [
+        Suite(Etcd, "etcd", on_small_state, Sizes(transaction=keys, large=keys)),
+        Suite(Etcd, "etcd", of_classes),
+        Suite(Etcd, "etcd", on_large_state, Sizes(large=large)),
+    ]
 
 
 def take_turns(turns: Sequence[Callable[[], Cost]], seconds: float) -> list[list[Cost]]:
@@ -180,6 +238,8 @@ def rows_of(
     feature: Feature, releases: Sequence[Paxos], peer: System, name: str, options: Any
 ) -> Iterator[Row]:
     """Measure a feature, and yield a row for each interface."""
+    if feature.is_new:
+        releases = releases[:1]
     turns = [partial(turn, release) for turn in feature.ours.values() for release in releases]
     costs = take_turns([partial(feature.theirs, peer), *turns], options.seconds)
     figure_of = attrgetter("cpu" if options.cpu else "wall")
@@ -188,9 +248,11 @@ def rows_of(
     for interface in feature.ours:
         ours = next(times)
         row: Row = {"Operation": feature.title, "Interface": interface, "Time (ms)": median(ours)}
-        if options.before is not None:
+        if len(releases) > 1:
             before = next(times)
             row |= {"Before (ms)": median(before), "Ratio to before": ratio(ours, before)}
+        elif options.before is not None:
+            row |= {"Before (ms)": "", "Ratio to before": ""}
         yield row | {"Peer": name, "Peer (ms)": median(theirs), "Ratio": ratio(ours, theirs)}
 
 
@@ -209,10 +271,10 @@ def measure(options: argparse.Namespace) -> Iterator[Row]:
     sources = [SOURCE] if options.before is None else [SOURCE, options.before / "src"]
     for source in sources:
         compileall.compile_dir(source, quiet=1)  # as an installer does
-    for suite in SUITES:
+    for suite in SUITES if options.scale is None else scaled_suites(options.scale):
         with ExitStack() as stack:
-            releases = [Paxos(stack, source) for source in sources]
-            peer = suite.peer(stack)
+            releases = [Paxos(stack, suite.sizes, source) for source in sources]
+            peer = suite.peer(stack, suite.sizes)
             for feature in selected(suite.features, options.only):
                 yield from rows_of(feature, releases, peer, suite.peer_name, options)
 
@@ -253,10 +315,11 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument(
         "--cpu", action="store_true", help="show the CPU time of all clients and servers"
     )
+    parser.add_argument("--scale", type=int, help="run only bulk work, at this many times its size")
     parser.add_argument("--page", type=Path, help="write the ratios to the peers here")
     options = parser.parse_args()
-    if options.page is not None and (options.only or options.cpu):
-        parser.error("--page needs the whole table of wall times: omit --only and --cpu")
+    if options.page is not None and (options.only or options.cpu or options.scale):
+        parser.error("--page needs the whole table of wall times: omit --only, --cpu and --scale")
     return options
 
 

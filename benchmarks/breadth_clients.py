@@ -17,17 +17,29 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
+from dataclasses import dataclass
 from typing import Any
+
+from msgspec.msgpack import Decoder, encode
 
 VALUE = b"v" * 100
 LARGE = 100_000
 """The keys of the large dict."""
 
 ETCD_STEPS = 128
-"""The most steps that etcd allows in a transaction."""
+"""The most steps that etcd allows in a transaction, by default."""
+
+
+@dataclass
+class Order:
+    """What the scans read."""
+
+    customer: str
+    cents: int
+    is_paid: bool = False
 
 
 async def done(result: Any) -> Any:
@@ -280,6 +292,16 @@ class OwnClass(Client):
     async def get(self, size: int) -> None:
         assert len(await self.client.ask(self.cls.get.call(str(size)))) == size
 
+    async def add_orders(self, size: int) -> None:
+        for batch in itertools.batched(keys(size), 1000, strict=False):
+            await self.client.call(self.cls.add_orders.call(list(batch)))
+
+    async def owed(self, _: int) -> None:
+        assert await self.client.ask(self.cls.owed.call())
+
+    async def pay_largest(self, _: int) -> None:
+        await self.client.call(self.cls.pay_largest.call())
+
 
 class Etcd(Store):
     """The same work through aetcd, on the node with this port."""
@@ -297,12 +319,14 @@ class Etcd(Store):
     async def start(self, opened: Any) -> None:
         self.client = opened
         self.step = opened.transactions
+        self._decode = Decoder(Order).decode
         self.lease = await opened.lease(3600)
 
-    async def _commit(self, steps: list[Any], checks: list[Any] | None = None) -> list[Any]:
+    async def _commit(self, steps: list[Any], checks: Sequence[Any] = (), atomic: int = 0) -> Any:
+        """`atomic` is a number of steps that must fit in one transaction."""
         results: list[Any] = []
-        for batch in itertools.batched(steps, ETCD_STEPS, strict=False):
-            has_succeeded, found = await self.client.transaction(checks or [], list(batch), [])
+        for batch in itertools.batched(steps, max(atomic, ETCD_STEPS), strict=False):
+            has_succeeded, found = await self.client.transaction(list(checks), list(batch), [])
             assert has_succeeded
             results += found
         return results
@@ -345,11 +369,11 @@ class Etcd(Store):
 
     async def transaction(self, size: int) -> None:
         names = [f"bulk/{key}".encode() for key in keys(size)]
-        found = await self._commit([self.step.get(name) for name in names])
+        found = await self._commit([self.step.get(name) for name in names], atomic=size)
         old = {name: rows[0][0] for name, rows in zip(names, found, strict=True)}
         checks = [self.step.value(name) == value for name, value in old.items()]
         steps = [self.step.put(name, value[::-1]) for name, value in old.items()]
-        await self._commit(steps, checks)
+        await self._commit(steps, checks, atomic=size)
 
     async def counter(self, _: int) -> None:
         await self.client.put(b"count", b"", prev_kv=True)  # the key's version counts
@@ -361,16 +385,33 @@ class Etcd(Store):
     async def queue(self, size: int) -> None:
         """A job is a key, which is put, found by its prefix, claimed under a lease, and deleted."""
         step = self.step
-        await self._commit(
-            [step.put(b"jobs/%020d" % next(self.serial), VALUE) for _ in range(size)]
-        )
+        puts = [step.put(b"jobs/%020d" % next(self.serial), VALUE) for _ in range(size)]
+        await self._commit(puts, atomic=size)
         jobs = await self._range("jobs/")
         claims = [b"taken/" + job for job in jobs]
         are_free = [step.create(claim) == 0 for claim in claims]
-        await self._commit(
-            [step.put(claim, b"", lease=self.lease.id) for claim in claims], are_free
-        )
-        await self._commit([step.delete(key) for key in [*jobs, *claims]])
+        puts = [step.put(claim, b"", lease=self.lease.id) for claim in claims]
+        await self._commit(puts, are_free, atomic=size)
+        await self._commit([step.delete(key) for key in [*jobs, *claims]], atomic=size)
+
+    async def add_orders(self, size: int) -> None:
+        orders = {f"orders/{name}": Order(name, int(name)) for name in keys(size)}
+        await self._commit([self.step.put(key.encode(), encode(it)) for key, it in orders.items()])
+
+    async def _orders(self) -> dict[bytes, Order]:
+        """Etcd runs no code of ours, so a scan reads all values."""
+        return {key: self._decode(data) for key, data in (await self._range("orders/")).items()}
+
+    async def owed(self, _: int) -> None:
+        assert sum(order.cents for order in (await self._orders()).values() if not order.is_paid)
+
+    async def pay_largest(self, _: int) -> None:
+        orders = await self._orders()
+        unpaid = (key for key, order in orders.items() if not order.is_paid)
+        key = max(unpaid, key=lambda key: orders[key].cents)
+        is_unchanged = self.step.value(key) == encode(orders[key])
+        orders[key].is_paid = True
+        await self._commit([self.step.put(key, encode(orders[key]))], [is_unchanged])
 
     async def connect(self, _: int) -> None:
         async with self.open() as other:

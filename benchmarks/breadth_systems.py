@@ -45,12 +45,22 @@ class Cost(NamedTuple):
     """Of all servers and clients."""
 
 
+class Sizes(NamedTuple):
+    """How many keys a system starts with."""
+
+    transaction: int = 100
+    """In the dict that transactions change."""
+
+    large: int = LARGE
+
+
 class Client:
     """A process of `breadth_clients.py`."""
 
     def __init__(self, system: System, interface: str, where: str) -> None:
         self._system = system
         self._interface = interface
+        self._has_orders = False
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": None}
         self._process = system.start(*CLIENT, interface, where, text=True, bufsize=1, **pipes)
 
@@ -65,21 +75,29 @@ class Client:
     def turn(self, operation: str, size: int, callers: int = 1) -> Cost:
         return self._system.timed(lambda: self.run(operation, size, callers, TURN_SECONDS))
 
+    def scan(self, operation: str, orders: int) -> Cost:
+        """Take a turn, on orders that the first such turn adds."""
+        if not self._has_orders:
+            self.run("add_orders", orders)
+            self._has_orders = True
+        return self.turn(operation, orders)
+
     def filled(self) -> Client:
         """Write what the operations read."""
         self.run("set", 100)
         self.run("set", 250_000)
-        self.run("update", 100)
+        self.run("update", self._system.sizes.transaction)
         self.run("fill", 100)
-        self.run("fill", LARGE)
+        self.run("fill", self._system.sizes.large)
         return self
 
 
 class System:
     """Processes that share a directory, and end with `stack`."""
 
-    def __init__(self, stack: ExitStack, source: Path | None = None) -> None:
+    def __init__(self, stack: ExitStack, sizes: Sizes, source: Path | None = None) -> None:
         """`source` is the directory that contains the package `paxos`."""
+        self.sizes = sizes
         self.directory = Path(stack.enter_context(TemporaryDirectory()))
         self.serial = itertools.count()
         self.nodes: dict[str, Any] = {}
@@ -232,6 +250,17 @@ class Paxos(System):
         _ = self._filled_url
         return self.timed(lambda: self.run(*PAXOS, *shlex.split(line)))
 
+    def state(self) -> Cost:
+        _ = self.in_memory
+        return self._on_cluster("InMemory", "state", "rows", "100")
+
+    def sql(self) -> Cost:
+        _ = self.in_sqlite
+        return self._on_cluster("InSQLite", "sql", "select value from entries where key = '100'")
+
+    def _on_cluster(self, name: str, *command: str) -> Cost:
+        return self.timed(lambda: self.run(*PAXOS, *command, "--cluster", f"{name}/cluster.toml"))
+
     def backup(self) -> Cost:
         (self.directory / "backup").unlink(missing_ok=True)
         return self.command("backup backup")
@@ -265,7 +294,7 @@ class Paxos(System):
 
 
 class Etcd(System):
-    """Three etcd nodes with default settings."""
+    """Three etcd nodes with default settings, except that they allow larger transactions."""
 
     @cached_property
     def _endpoints(self) -> dict[str, str]:
@@ -274,7 +303,7 @@ class Etcd(System):
         clients = dict(zip(NODES, addresses[1::2], strict=True))
         for node in NODES:
             command = etcd_command(self.directory, node, peers, peers[node], clients[node])
-            self.nodes[node] = self.start(*command)
+            self.nodes[node] = self.start(*command, "--max-txn-ops=1000000")
         endpoints = {node: str(address) for node, address in clients.items()}
         self._write(endpoints.values())
         return endpoints
