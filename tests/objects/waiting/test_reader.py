@@ -149,6 +149,24 @@ async def test_a_copy_ends_although_the_node_keeps_losing_its_view(cluster: Dire
     assert await stock.copy() == dict.fromkeys(range(30), 0)
 
 
+@in_event_loop
+async def test_a_copy_that_starts_over_reports_each_error_once(cluster: Direct) -> None:
+    stock, reads, errors = cluster.dict[int, int]("stock"), count(), []
+    await cluster.change(Objects.put.call("stock", stock.kind, b"\x63", b"\xa1x"))
+    for key in range(30):
+        await stock.set(key, 0)
+
+    async def meanwhile() -> None:
+        if next(reads) == 2:
+            cluster.state._views = views.Views()
+            await stock.set(0, 0)
+            await stock.set(0, 1)
+
+    cluster.meanwhile = meanwhile
+    assert len(await stock.copy(on_error=errors.append)) == 30
+    assert [error.key for error in errors] == [99]
+
+
 def test_abandoned_views_take_bounded_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Objects, "page_items", 2)
     monkeypatch.setattr(views, "MAX_ENTRIES", 30)

@@ -16,14 +16,22 @@ from paxos.objects._containers.lifetimes import lifetime_of
 from paxos.objects._containers.protocols import NoOperators
 from paxos.objects._leases.lock_handle import Holding
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.records import Watched
+from paxos.objects._machine.records import Page, Watched
 from paxos.objects._node.combined import MARK
 from paxos.objects._transactions.driver import Attempt
 from paxos.objects._values.key_classes import why_keys_are_missed
 from paxos.objects._values.limits import HEADER_BYTES, check_name
 from paxos.objects._values.past_reads import PastReads
 from paxos.objects._values.stored_coder import StoredCoder, stored_coder_for
-from paxos.objects._waiting.reader import RETRY_DELAY, Entries, ObjectReader, Step, Steps, batches
+from paxos.objects._waiting.reader import (
+    BEFORE_FIRST_PAGE,
+    RETRY_DELAY,
+    Entries,
+    ObjectReader,
+    Step,
+    Steps,
+    batches,
+)
 from paxos.state_machine._classes.application import Call
 from paxos.state_machine._types.cached import cached_property
 from paxos.state_machine._types.serializers import Timeout, check_seconds
@@ -243,6 +251,24 @@ class SharedObject(Named, NoOperators):
     async def _read(self, prefix: Prefix = None, *, stale: bool = False) -> Entries:
         """Return a consistent copy of all entries, or of those whose keys have a prefix."""
         return await self._run(self._reader(prefix).copy(), stale=stale)
+
+    async def _pages(self, prefix: Prefix, *, stale: bool) -> AsyncGenerator[Page | None]:
+        """Yield the pages of one view, or None once the node has dropped it.
+
+        The node prepares the next page while the caller handles one.
+        """
+        reader = self._reader(prefix)
+        page = await self._cluster.read(reader.page_after(BEFORE_FIRST_PAGE), stale=stale)
+        while page is not None and page.start:
+            read = self._cluster.read(reader.page_after(page), stale=stale)
+            next_page = asyncio.create_task(read, eager_start=True)
+            try:
+                await asyncio.sleep(0)  # send it, and let other tasks run
+                yield page
+                page = await next_page
+            finally:
+                next_page.cancel()  # this also keeps asyncio from logging its error
+        yield page
 
     async def _run[R](self, steps: Steps[R], *, stale: bool = False) -> R:
         """Perform all steps of a reader, and return its result."""

@@ -10,7 +10,7 @@ from collections.abc import (
     Mapping,
     Sized,
 )
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from datetime import timedelta
 from functools import partial
 from typing import (
@@ -649,29 +649,50 @@ class Dict[K, V](SharedObject):
             on_error: Omit entries that cannot be decoded, and call this with each `DecodeError`.
                 By default, the first one is raised.
         """
+        contents: dict[K, V] = {}
+        errors: list[DecodeError] = []  # they count only once the view has lasted to its end
+        collect = None if on_error is None else errors.append
+        async with aclosing(self._pages(prefix, stale=stale)) as pages:
+            async for page in pages:
+                if page is None:
+                    return await self._copy_with_retries(prefix, on_error, stale=stale)
+                await self._decode_into(contents, page.entries, collect)
+        for error in errors:
+            report(error, on_error)
+        return contents
+
+    async def _copy_with_retries(
+        self, prefix: str | bytes | None, on_error: OnError, *, stale: bool
+    ) -> dict[K, V]:
         entries = await self._read(prefix, stale=stale)
         contents: dict[K, V] = {}
-        for batch in batches(entries.items()):
+        await self._decode_into(contents, entries.items(), on_error)
+        return contents
+
+    async def _decode_into(
+        self, contents: dict[K, V], entries: Iterable[tuple[bytes, bytes]], on_error: OnError
+    ) -> None:
+        for batch in batches(entries):
             if batch is None:
                 await asyncio.sleep(0)
             else:
-                contents |= self._decode_batch(batch, on_error)
-        return contents
+                self._decode_batch(contents, batch, on_error)
 
-    def _decode_batch(self, batch: list[tuple[bytes, bytes]], on_error: OnError) -> dict[K, V]:
+    def _decode_batch(
+        self, contents: dict[K, V], batch: list[tuple[bytes, bytes]], on_error: OnError
+    ) -> None:
         if not (self._key.classes or self._value.classes):  # the usual case takes no call in Python
             stored_keys, data = zip(*batch, strict=True)
             keys = map(self._key.codec.read, stored_keys)
             with suppress(Exception):  # the loop below finds the entry, and reports it
-                return dict(zip(keys, map(self._value.codec.read, data), strict=True))
-        contents: dict[K, V] = {}
+                contents.update(zip(keys, map(self._value.codec.read, data), strict=True))
+                return
         for stored_key, stored_value in batch:
             try:
                 key = decode_key(self.name, self._key, stored_key, is_hashed=True)
                 contents[key] = self._value_scanned(key, stored_key, stored_value)
             except DecodeError as error:
                 report(error, on_error)
-        return contents
 
     async def __aiter__(self) -> AsyncIterator[K]:
         async for key in paced(await self._keys()):

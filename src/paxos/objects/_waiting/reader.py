@@ -32,6 +32,8 @@ MAX_BACKLOG: Final = 100_000
 BATCH: Final = 500
 """How many entries a client handles in one step of its event loop."""
 
+BEFORE_FIRST_PAGE: Final = Page(number=0, start=0, entries=[])
+
 Entries: TypeAlias = dict[bytes, bytes]
 Update: TypeAlias = tuple[bytes, bytes | None]
 """A key with its new value, or with None if it was removed."""
@@ -64,6 +66,10 @@ class ObjectReader:
             if entries is not None:
                 return entries
         raise MissedError(f"{self._name!r} changes faster than it can be read: try again later")
+
+    def page_after(self, page: Page) -> Call[Page | None]:
+        """Return the query for the next page of a view. It returns None if the view is gone."""
+        return Objects.view.call(self._name, self._kind, page.number, page.start, self._prefix)
 
     def get_many(
         self, keys: list[bytes], that_fit: Callable[[list[bytes]], list[bytes]]
@@ -175,12 +181,10 @@ class ObjectReader:
         if attempt >= MAX_TRIES // 2 and not self._prefix:  # the node keeps evicting the view
             return (yield from self._read_live())
         entries = Entries()
-        page = Page(number=0, start=0, entries=[])  # a placeholder that requests the first page
+        page = BEFORE_FIRST_PAGE
         while True:
             is_first = page.start == 0
-            result = yield Objects.view.call(
-                self._name, self._kind, page.number, page.start, self._prefix
-            )
+            result = yield self.page_after(page)
             if result is None:
                 return None
             page = result
