@@ -16,6 +16,7 @@ from typing import Any, Protocol
 
 from paxos._forks import delaying_forks
 from paxos.blocking._green import NativeThread, Wakeup
+from paxos.blocking._resuming import Resuming
 from paxos.errors import MisuseError
 from paxos.objects._client.fences import context_with_fences
 from paxos.runtime._process.forks import private_loops
@@ -50,6 +51,8 @@ class ThreadCall[T]:
         self.wake: Callable[[], None] | None = None
         """Tells the caller that the call has ended. Any thread may call it."""
 
+        self.blocks_caller = False
+
     def cancel(self) -> None:
         """Cancel the call. Only the loop's thread may do this."""
         if self.task is not None:
@@ -72,8 +75,10 @@ class LoopThread:
         self.kept: list[object] = []
         """Objects that a forked child must not free. The dead thread's frames keep them alive."""
 
-        self._unawaited = deque[tuple[Context, ThreadCall[Any]]]()
-        """The calls of `soon` that the loop has yet to begin."""
+        self._queued = deque[tuple[Context, ThreadCall[Any]]]()
+        """The calls that share a wake-up of the loop, which has yet to begin them."""
+
+        self._resuming = Resuming()
 
         self._is_ending = False
         self._ending = asyncio.Event()
@@ -125,12 +130,14 @@ class LoopThread:
         call = ThreadCall(coroutine, gate)
         wakeup = Wakeup()
         call.wake = wakeup.set
+        call.blocks_caller = True
         try:
             self._submit(call)
             wakeup.wait()
         except BaseException:
             self._post(call.cancel)
             raise
+        self._resuming.remove(call)
         return self._outcome(call)
 
     async def run_async[T](self, coroutine: Coroutine[Any, Any, T], gate: Gate) -> T:
@@ -166,7 +173,7 @@ class LoopThread:
         try:
             is_posted = not (self._is_ending or self.is_forked) and self._post_unawaited(call)
         except BaseException:
-            self._post(self._begin_unawaited)  # later calls may rely on the wake-up of this one
+            self._post(self._begin_queued)  # later calls may rely on the wake-up of this one
             raise
         if not is_posted:
             self._end(call, FORKED if self.is_forked else CLOSED)
@@ -174,31 +181,42 @@ class LoopThread:
     def _post_unawaited(self, call: ThreadCall[Any]) -> bool:
         """Each wake-up hands the GIL to the loop, so the calls behind the first share its own."""
         entry = copy_context(), call
-        self._unawaited.append(entry)
+        self._queued.append(entry)
         try:
-            is_first = self._unawaited[0] is entry
+            is_first = self._queued[0] is entry
         except IndexError:  # the loop has taken it
             return True
-        return not is_first or self._post(self._begin_unawaited)
+        return not is_first or self._post(self._begin_queued)
 
-    def _begin_unawaited(self) -> None:
-        while self._unawaited:
-            context, call = self._unawaited.popleft()
+    def _begin_queued(self) -> None:
+        while self._queued:
+            context, call = self._queued.popleft()
             context.run(self._begin, call)
 
     def _submit(self, call: ThreadCall[Any]) -> None:
         self._calls[call] = None  # first, so that an exiting thread finds it
-        is_posted = not self._is_ending and self._post(partial(self._begin, call))
+        is_posted = not self._is_ending and self._post_awaited(call)
         if not is_posted:
             self._end(call, FORKED if self.is_forked else CLOSED)
+
+    def _post_awaited(self, call: ThreadCall[Any]) -> bool:
+        if not self._resuming.is_awaited or self.is_forked:
+            return self._post(partial(self._begin, call))
+        self._queued.append((copy_context(), call))
+        # Ask again, because the loop may have emptied the queue just before.
+        return self._resuming.is_awaited or self._post(self._begin_queued)
+
+    def _begin_after_callers(self) -> None:
+        self._resuming.wait()
+        self._begin_queued()
 
     def _post(self, callback: Callable[[], object]) -> bool:
         """Schedule a callback in the loop, in order. Return False if there is no loop."""
         if self._loop is None or self.is_forked:
             return False
         try:
-            if self._unawaited:  # first, to keep the order
-                self._loop.call_soon_threadsafe(self._begin_unawaited)
+            if self._queued:  # first, to keep the order
+                self._loop.call_soon_threadsafe(self._begin_queued)
             self._loop.call_soon_threadsafe(callback)
         except RuntimeError:  # the loop is closed
             return False
@@ -218,6 +236,8 @@ class LoopThread:
                 call.value = await self._perform(call)
             except Exception as error:  # noqa: BLE001 - the caller raises it
                 call.error = error
+            if call.blocks_caller and self._resuming.add(call):
+                asyncio.get_running_loop().call_soon(self._begin_after_callers)
             self._end(call)
             # `task` is bound below, before this runs. Without a callback to run, the loop can
             # sleep at once, which frees the GIL for the caller.
