@@ -191,8 +191,7 @@ class Evaluate(CodeJob):
             effect_bytes = sum(map(size_of_effect, evaluation.effects))
             growth += effect_bytes
             self._bytes += effect_bytes
-        is_too_much = self.conditions.is_full and growth > 0 and evaluation.adds_data is not False
-        if is_too_much and isinstance(task.cause, ClientCall):
+        if self.conditions.is_full and growth > 0 and _needs_room(task, evaluation):
             return Run(None)
         self.growth += growth
         self._bytes += len(changes) + len(result)
@@ -223,6 +222,11 @@ def failed_run(task: Task, error: BaseException) -> Run:
         return Run(None, error)
     verdict, message, details = outcome_of_error(error)
     return Run(RecordStep(task.cause, verdict, message, details=details), error)
+
+
+def _needs_room(task: Task, evaluation: Evaluation) -> bool:
+    """Whether a full cluster refuses a task that would grow it."""
+    return evaluation.adds_data is not False and isinstance(task.cause, ClientCall)
 
 
 def _may_record(task: Task, error: BaseException) -> bool:

@@ -47,6 +47,7 @@ _sequence_of: Final = attrgetter("cause.sequence")
 _acknowledged_below: Final = attrgetter("cause.acknowledged_below")
 _answer_of: Final = attrgetter("answer")
 _changes_of: Final = attrgetter("changes")
+_new_map: Final[Callable[[tuple[()]], dict[int, bytes]]] = dict
 
 
 class Applier:
@@ -108,7 +109,7 @@ class Applier:
         count = self._sessions.cache_new(outcomes, map(_acknowledged_below, steps))
         steps = steps[:count]
         recorded = self._recorded
-        replaced: list[dict[int, bytes]] = [{} for _ in steps]
+        replaced = [*map(_new_map, repeat((), count))]
         changes = [*map(recorded.tree.apply, map(_changes_of, steps), replaced)]
         self.replaced += replaced
         if recorded.on_changes is not None:
