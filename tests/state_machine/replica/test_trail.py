@@ -172,6 +172,28 @@ def test_a_value_that_the_log_has_is_not_copied():
     assert len(node.blocks[0].data) < 500
 
 
+def put_many(entries):
+    encoded = [(msgpack.encode(key), msgpack.encode(value)) for key, value in entries.items()]
+    call = Objects.put_many.call("prices", "dict", encoded, 0, False)
+    return ClientRequest(SESSION, 0, 0, OBJECTS_MARK + call.payload)
+
+
+def test_a_bulk_write_shows_each_of_its_values():
+    rng = Random(SEED)
+    expected = {f"k{n}": rng.choice(["", "v" * 70 + str(n), "v" * 5000, n]) for n in range(100)}
+    node = Node()
+    node.apply(put_many(expected))
+    changes = [change.fields for call in node.calls() for change in call.changes]
+    assert {change["path"][1]: change["value"] for change in changes} == expected, SEED
+
+
+def test_the_values_of_a_bulk_write_are_not_copied():
+    node = Node()
+    node.apply(put_many({f"k{n}": "v" * 500 + str(n) for n in range(100)}))
+    seal_trail(node.replica)
+    assert len(node.blocks[0].data) < 3000
+
+
 def test_a_snapshot_has_the_time_and_the_callers_of_open_sessions():
     node = Node()
     node.apply(OpenSession(1))

@@ -23,6 +23,9 @@ BLOCK_ENTRIES: Final = 32
 MAX_COPIED: Final = 4096
 """A longer value is not kept unless its own command has it, as when a delayed job becomes ready."""
 
+_FEW_CHANGES: Final = 16
+"""With more changes, searching all of a call for each would take quadratic time."""
+
 _NONE: Final = -1
 
 _SESSION: Final = repeat("session")
@@ -136,7 +139,7 @@ class NoObjects:
 
 
 class Trail:
-    """Collects the trail of a replica. To keep that cheap, `seal` has no loop in Python."""
+    """Collects the trail of a replica. To keep that cheap, only bulk writes loop in Python."""
 
     def __init__(self, on_block: Callable[[SealedBlock], None]) -> None:
         self.marks: list[int] = []
@@ -213,6 +216,8 @@ class Trail:
         ends = [*map(bisect_right, repeat([*map(_number_of, changes)]), self.marks)]
         change_counts = [*map(sub, ends, [0, *ends])]
         call_of_each_change = [*chain.from_iterable(map(repeat, calls, change_counts))]
+        has_bulk = max(change_counts, default=0) > _FEW_CHANGES
+        search = _search_in_order if has_bulk else _search_anywhere
         return Block(
             call_counts=tuple(map(len, outcomes)),
             unix_times=unix_times,
@@ -222,8 +227,8 @@ class Trail:
             steps=self._steps,
             timers=self._timers,
             names=[*map(_name_of, changes)],
-            keys=_quoted([*map(_key_of, changes)], call_of_each_change),
-            values=_quoted([*map(_value_of, changes)], call_of_each_change),
+            keys=_quoted([*map(_key_of, changes)], call_of_each_change, search),
+            values=_quoted([*map(_value_of, changes)], call_of_each_change, search),
         )
 
     def _new_changes(self) -> list[Any]:
@@ -235,12 +240,39 @@ class Trail:
         return [*filter(None, map(source.changes.get, numbers, map(trimmed.get, numbers)))]
 
 
-def _quoted(texts: list[bytes | None], calls: list[bytes]) -> _Quotes:
-    """Look for each text in its call. Searching for all of a long one would be slow."""
+def _search_anywhere(texts: list[bytes], calls: list[bytes]) -> Iterator[int]:
+    """Yield where each text may start in its call. Searching for all of a long one is slow."""
+    return map(bytes.find, calls, map(_head_of, texts))
+
+
+def _search_in_order(texts: list[bytes], calls: list[bytes]) -> Iterator[int]:
+    """Like `_search_anywhere`, but expect each text shortly after the previous one."""
+    previous_call = None
+    position = 0
+    for text, call in zip(texts, calls, strict=True):
+        if call is not previous_call:
+            previous_call = call
+            position = 0
+        head = _head_of(text)
+        start = call.find(head, position, position + MAX_COPIED)
+        if start == _NONE and len(text) > MAX_COPIED:  # it would be lost otherwise
+            start = call.find(head)
+        start = max(start, 0)  # -1 would be the position of the last byte
+        if call.startswith(text, start):
+            position = start + len(text)
+        yield start
+
+
+def _quoted(
+    texts: list[bytes | None],
+    calls: list[bytes],
+    search: Callable[[list[bytes], list[bytes]], Iterator[int]],
+) -> _Quotes:
+    """Look for each text in its call."""
     sizes = [*map(length_hint, texts, repeat(_NONE))]
     wanted = [*filter(None, texts)]
     searched = [*compress(calls, texts)]
-    starts = [*map(bytes.find, searched, map(_head_of, wanted))]
+    starts = [*search(wanted, searched)]
     is_in_call = [*map(bytes.startswith, searched, wanted, starts)]
     others = compress(wanted, map(not_, is_in_call))
     return _Quotes(sizes, starts, is_in_call, [*map(_copy_of, others)])
