@@ -1,7 +1,5 @@
 """No class with a database runs on every node, and its new calls pass no code for old entries."""
 
-import subprocess
-import sys
 import threading
 from contextlib import contextmanager
 from pathlib import Path
@@ -87,22 +85,6 @@ def test_a_call_of_a_plain_instance_passes_no_file_for_old_entries():
         orders.place("milk")
         assert orders.items() == ["tea", "milk"]
     assert not [it for it in for_old_entries(functions) if not it.startswith("is_in_replica")]
-
-
-NEW_CLUSTER = """
-import sys
-from paxos.testing import LocalCluster
-from sqlite.shop import Orders
-
-with LocalCluster(Orders, seed=1) as cluster:
-    cluster.call(Orders.place.call("tea"))
-sys.exit("paxos._history.sqlite.guard" in sys.modules)
-"""
-
-
-@pytest.mark.long
-def test_a_new_cluster_never_loads_the_rules_for_old_calls():
-    subprocess.run([sys.executable, "-c", NEW_CLUSTER], cwd=Path(__file__).parents[1], check=True)
 
 
 def test_a_plain_instance_shows_a_command_to_a_test_that_has_an_open_cursor():

@@ -37,7 +37,7 @@ from paxos.messages import MAX_NUMBER
 from paxos.runtime import NodeServer, RefusedError
 from paxos.runtime._data_dir.create import inspect_store
 from paxos.runtime._decision import client
-from paxos.runtime._sockets import listen, protocol
+from paxos.runtime._sockets import decision_protocol, listen, protocol
 from paxos.runtime._sockets.protocol import ConnectionClosedError
 from runtime.event_loop import TOO_LONG, connection, in_event_loop, on_real_sockets, until
 from runtime.loopback import Loopback
@@ -57,17 +57,17 @@ def from_peer(sender: str, message: Message[bytes], incarnation: str = "first") 
     return protocol.frame(encode_envelope(Envelope(identity, "A", message)))
 
 
-async def all_replies(reader: asyncio.StreamReader) -> list[protocol.Reply]:
+async def all_replies(reader: asyncio.StreamReader) -> list[decision_protocol.Reply]:
     """Everything that the node says until it hangs up."""
     replies = []
     while True:
         try:
-            replies.append(protocol.decode_reply(await protocol.read_frame(reader, 5000)))
+            replies.append(decision_protocol.decode_reply(await protocol.read_frame(reader, 5000)))
         except ConnectionClosedError:
             return replies
 
 
-async def answer_to(shop: Loopback, *said: bytes) -> list[protocol.Reply]:
+async def answer_to(shop: Loopback, *said: bytes) -> list[decision_protocol.Reply]:
     """What node A says to this before it hangs up."""
     async with connection(*shop.where("A")) as (reader, writer):
         writer.writelines(said)

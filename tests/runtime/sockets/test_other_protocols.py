@@ -10,7 +10,7 @@ import pytest
 
 from paxos.runtime import TLS, serve_log
 from paxos.runtime._config.cluster_file import HTTP
-from paxos.runtime._sockets import protocol
+from paxos.runtime._sockets import decision_protocol, protocol
 from runtime.config.test_tls import ours, tls
 from runtime.event_loop import connection, on_real_sockets
 from runtime.log_loopback import Ledger, LogLoopback
@@ -94,7 +94,7 @@ async def test_a_tls_client_at_a_node_without_tls_is_named_in_the_log(
     log_of_one: LogLoopback, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with log_of_one.serve("A"):
-        reply = protocol.decode_reply((await answer_to(TLS_CLIENT, log_of_one))[5:])
+        reply = decision_protocol.decode_reply((await answer_to(TLS_CLIENT, log_of_one))[5:])
     assert isinstance(reply, protocol.Refused)
     assert reply.reason == (
         "received a TLS handshake, but this node does not use TLS: use a secret or [tls] "

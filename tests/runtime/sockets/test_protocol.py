@@ -29,7 +29,7 @@ from paxos._wire.protocol import PROTOCOL, ProtocolMismatchError, Refused
 from paxos.codec import MalformedError
 from paxos.codec._decision import MAX_VALUE_BYTES
 from paxos.messages import MAX_NAME_LENGTH, MAX_NUMBER
-from paxos.runtime._sockets import protocol
+from paxos.runtime._sockets import decision_protocol, protocol
 from paxos.runtime._sockets.protocol import ConnectionClosedError
 from runtime.event_loop import in_event_loop
 from runtime.log_samples import RAISE_PROTOCOL
@@ -44,14 +44,14 @@ HANDSHAKES: dict[str, protocol.Handshake] = {
     "greeting of a peer": PeerHandshake("shop", "A", "a1b2c3d4"),
     "greeting of a client": ClientHandshake("shop"),
 }
-CALLS: dict[str, protocol.Call] = {
+CALLS: dict[str, decision_protocol.Call] = {
     "decide": Decide(b"a value"),
     "decide, empty value": Decide(b""),
     "ask for the status": AskStatus(),
     "ask if known": AskIfKnown("B"),
     "watch": Watch(),
 }
-REPLIES: dict[str, protocol.Reply] = {
+REPLIES: dict[str, decision_protocol.Reply] = {
     "outcome": ChosenOutcome(7, "A", b"a value"),
     "outcome, empty value": ChosenOutcome(1, "B", b""),
     "refused": Refused("no"),
@@ -65,8 +65,8 @@ REPLIES: dict[str, protocol.Reply] = {
 
 DECODERS: dict[str, Callable[[bytes], object]] = {
     **dict.fromkeys(HANDSHAKES, protocol.decode_handshake),
-    **dict.fromkeys(CALLS, protocol.decode_call),
-    **dict.fromkeys(REPLIES, protocol.decode_reply),
+    **dict.fromkeys(CALLS, decision_protocol.decode_call),
+    **dict.fromkeys(REPLIES, decision_protocol.decode_reply),
 }
 ALL: dict[str, Any] = HANDSHAKES | CALLS | REPLIES
 
@@ -91,7 +91,11 @@ async def read(data: bytes, max_bytes: int = 100) -> bytes:
 
 
 def test_the_fixture_has_one_message_of_each_kind() -> None:
-    kinds = {*get_args(protocol.Handshake), *get_args(protocol.Call), *get_args(protocol.Reply)}
+    kinds = {
+        *get_args(protocol.Handshake),
+        *get_args(decision_protocol.Call),
+        *get_args(decision_protocol.Reply),
+    }
     assert {type(each) for each in ALL.values()} == kinds
     assert set(FROZEN) == set(ALL), RAISE_PROTOCOL
 
@@ -131,13 +135,21 @@ WRONG: dict[str, list[object]] = {
 @pytest.mark.parametrize("what", WRONG)
 def test_an_out_of_bounds_field_is_malformed(what: str) -> None:
     body = msgspec.msgpack.encode(WRONG[what])
-    for decode in (protocol.decode_handshake, protocol.decode_call, protocol.decode_reply):
+    for decode in (
+        protocol.decode_handshake,
+        decision_protocol.decode_call,
+        decision_protocol.decode_reply,
+    ):
         with pytest.raises(MalformedError):
             decode(body)
 
 
 def decodes_safely(body: bytes) -> None:
-    for decode in (protocol.decode_handshake, protocol.decode_call, protocol.decode_reply):
+    for decode in (
+        protocol.decode_handshake,
+        decision_protocol.decode_call,
+        decision_protocol.decode_reply,
+    ):
         with contextlib.suppress(MalformedError):
             said: Any = decode(body)
             assert decode(protocol.encode(said)[5:]) == said
@@ -208,7 +220,7 @@ def test_the_longest_replies_fit_what_a_client_reads() -> None:
     # Its bound is that of the largest envelope, in a cluster that allows the empty value only.
     name, text = "\N{SNAKE}" * MAX_NAME_LENGTH, "\N{SNAKE}" * 1000
     longest_id = f"{MAX_NUMBER}.{name}"
-    replies: list[protocol.Reply] = [
+    replies: list[decision_protocol.Reply] = [
         ChosenOutcome(MAX_NUMBER, name, b""),
         Status(
             name,

@@ -46,6 +46,7 @@ from paxos.runtime._config.cluster_file import (
     require_credentials,
 )
 from paxos.runtime._config.cluster_url import find_cluster
+from paxos.runtime._config.early_imports import import_for_node
 from paxos.runtime._data_dir.links import without_links
 from paxos.runtime._driver.cleanup import run_to_completion
 from paxos.runtime._errors import UnreachableError
@@ -53,7 +54,6 @@ from paxos.runtime._message_network.network import MessageNetwork
 from paxos.runtime._message_network.settings import on_network
 from paxos.runtime._metrics.readiness import ask_for_report, reason_from
 from paxos.runtime._process.forks import UWSGI_HOOKS, expects_unsafe_forks
-from paxos.runtime._server.early_imports import import_for_node
 from paxos.state_machine._classes.application import Call, TypedStateMachine
 from paxos.state_machine._errors import shown
 from paxos.state_machine._types.cached import cached_property
@@ -583,7 +583,7 @@ async def join(
     directory = first_start.data_dir_of(settings, node) if data_dir is None else Path(data_dir)
     if data_dir is None and isinstance(cluster, Cluster):  # its data may be where it was started
         first_start.refuse_namesake(directory)
-    import_for_node(settings)
+    import_for_node(settings)  # a shared node may start much later
     open_cluster = _sharing_node if shared else _owning_node
     opening = open_cluster(settings, node, directory, machine, timeout, _checked_ttl(session_ttl))
     with cancel_on_sigterm():

@@ -42,6 +42,7 @@ from paxos.messages import MAX_NAME_LENGTH
 from paxos.runtime._client.call_timers import CallTimers
 from paxos.runtime._config.address import Address
 from paxos.runtime._config.cluster_file import Cluster
+from paxos.runtime._config.early_imports import import_for_client
 from paxos.runtime._config.network import STREAM_IDS
 from paxos.runtime._config.secret import secret_mismatch
 from paxos.runtime._config.tls import TokenContext, client_certificate_hint
@@ -207,6 +208,7 @@ class ClientDriver:
         rng: random.Random | None = None,
         network: MessageNetwork | None = None,
     ) -> None:
+        import_for_client()
         cluster = on_network(cluster, network, tls)
         self._cluster = cluster
         self._first_node = cluster.require(node_id) if node_id else None

@@ -25,7 +25,7 @@ from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._config.secret import secret_mismatch
 from paxos.runtime._config.tls import client_certificate_hint
 from paxos.runtime._errors import RefusedError, UnreachableError
-from paxos.runtime._sockets import protocol
+from paxos.runtime._sockets import decision_protocol, protocol
 from paxos.runtime._sockets.dial import close, open_streams, reason_of
 
 
@@ -82,7 +82,7 @@ async def watch(
 
 @asynccontextmanager
 async def _call(
-    cluster: Cluster, node_id: str, call: protocol.Call, tls: ssl.SSLContext | None
+    cluster: Cluster, node_id: str, call: decision_protocol.Call, tls: ssl.SSLContext | None
 ) -> AsyncGenerator[asyncio.StreamReader]:
     address = cluster.addresses[cluster.require(node_id)]
     tls = tls or cluster.load_client_tls()
@@ -107,12 +107,12 @@ async def _call(
         await close(writer)
 
 
-async def _reply(reader: asyncio.StreamReader, cluster: Cluster) -> protocol.Reply:
+async def _reply(reader: asyncio.StreamReader, cluster: Cluster) -> decision_protocol.Reply:
     try:
         body = await protocol.read_frame(reader, protocol.largest_frame(cluster.value_bytes))
     except ProtocolMismatchError as error:
         raise RefusedError(str(error)) from error
-    reply = protocol.decode_reply(body)
+    reply = decision_protocol.decode_reply(body)
     if isinstance(reply, Refused):
         raise RefusedError(reply.reason)
     return reply

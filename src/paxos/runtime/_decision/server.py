@@ -37,6 +37,7 @@ from paxos.machine import Propose
 from paxos.messages import NO_PROPOSAL, Event, Identity, Proposal, ValueChosen
 from paxos.node import DurableState
 from paxos.runtime._config.cluster_file import Cluster, require_credentials
+from paxos.runtime._config.early_imports import import_for_node
 from paxos.runtime._config.tls import TLS
 from paxos.runtime._data_dir.create import open_store
 from paxos.runtime._data_dir.links import without_links
@@ -45,7 +46,7 @@ from paxos.runtime._driver.loop import AsyncioWorld, running
 from paxos.runtime._net.connection import Connection
 from paxos.runtime._net.hooks import PeerHandshake, ServerHooks
 from paxos.runtime._net.outbound import JITTER
-from paxos.runtime._sockets import protocol
+from paxos.runtime._sockets import decision_protocol, protocol
 
 MAX_UNSEEN_EVENTS = 1024
 """The number of events buffered per watcher. A watcher that falls behind misses the oldest."""
@@ -88,6 +89,7 @@ async def serve(
         AddressTakenError: The node's port is in use.
         SyncHungError: The disk still hangs when the block exits.
     """
+    import_for_node(cluster)
     require_credentials(cluster, tls)
     data_dir = without_links(Path(data_dir))
     store = await off_the_loop(lambda: open_store(data_dir, cluster), discard=durable.Store.close)
@@ -256,7 +258,7 @@ class NodeServer:
             self.world.feed(envelope)
 
     def _on_call(self, client: Connection, body: bytes) -> None:
-        call = protocol.decode_call(body)
+        call = decision_protocol.decode_call(body)
         if self._has_lost_directory and isinstance(call, AskStatus | Watch):
             raise MisuseError(NO_DIRECTORY)
         if isinstance(call, Decide):

@@ -32,8 +32,8 @@ from paxos.runtime._config.network import Network
 from paxos.runtime._net.hooks import AnyEnvelope, ServerHooks
 from paxos.runtime._process.log_once import log_once
 from paxos.runtime._process.resources import shortage_in
+from paxos.runtime._sockets import decision_protocol, protocol
 from paxos.runtime._sockets import log_protocol as wire
-from paxos.runtime._sockets import protocol
 from paxos.runtime._sockets.dial import (
     CONNECT_TIMEOUT,
     abort,
@@ -552,7 +552,7 @@ class Link:
                     self.report(PromiseInTransit())
                 self.flush()
                 self.report(ProbeAcknowledged(self._peer, sent_at))
-            match protocol.decode_reply(body):
+            match decision_protocol.decode_reply(body):
                 case Refused(reason, kind):
                     self._problem = f"the peer rejected this node: {reason}"
                     self._warn(str(self))

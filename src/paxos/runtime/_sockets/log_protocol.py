@@ -11,7 +11,6 @@ from typing import Final
 
 from msgspec.msgpack import Encoder
 
-from paxos._engine.replication import link
 from paxos._wire import rpc
 from paxos._wire.handshakes import (
     LogHandshake,
@@ -22,6 +21,7 @@ from paxos.codec._log_limits import MAX_MESSAGE_BYTES
 from paxos.log.entries import MAX_MEMBERS
 from paxos.runtime._sockets.protocol import decoder, frame
 from paxos.state_machine._calls.sessions import REQUEST_OVERHEAD
+lazy from paxos._engine.replication import link
 
 CALL_OVERHEAD: Final = REQUEST_OVERHEAD + 64
 """The maximum size of a request, excluding its command or query."""

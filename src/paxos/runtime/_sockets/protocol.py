@@ -21,12 +21,10 @@ from typing import Any, Final, TypeAlias
 from msgspec import Struct
 from msgspec.msgpack import Decoder, Encoder
 
-from paxos._engine import decision_service
 from paxos._wire.handshakes import ClientHandshake, PeerHandshake
 from paxos._wire.protocol import (
     PROTOCOL,
     ProtocolMismatchError,
-    Refused,
     describe_mismatch,
     refusal_for,
 )
@@ -76,8 +74,6 @@ FIRST_BYTES: Final = {
 
 
 Handshake: TypeAlias = PeerHandshake | ClientHandshake
-Call: TypeAlias = decision_service.Call
-Reply: TypeAlias = decision_service.Reply | Refused
 
 _encode = Encoder().encode
 
@@ -121,8 +117,6 @@ def decoded[T](decoder: Decoder[T], body: bytes) -> T:
 
 
 decode_handshake: Callable[[bytes], Handshake] = decoder(Handshake)
-decode_call: Callable[[bytes], Call] = decoder(Call)
-decode_reply: Callable[[bytes], Reply] = decoder(Reply)
 
 
 def expected[T](kind: type[T], reply: object, node: str = "a node") -> T:
