@@ -33,6 +33,7 @@ from paxos.cli._shell.output import (
     UNKNOWN,
     Answer,
     InconclusiveError,
+    LineOutput,
     Output,
     encode_json,
     write_line,
@@ -70,11 +71,12 @@ def main(arguments: Sequence[str] | None = None, *, network: MessageNetwork | No
     if options.command is None:
         parser.print_help(sys.stderr)
         parser.exit(MISUSED)
+    options.owns_process = arguments is None and network is None
     if options.command == "node":
         return _run_node(options)
-    if arguments is None and network is None:
+    if options.owns_process:
         _start_quickly(options)
-    return _run(options, Output(stderr=True))
+    return _run(options, LineOutput(stderr=True))
 
 
 def _start_quickly(options: argparse.Namespace) -> None:
@@ -88,10 +90,16 @@ def _start_quickly(options: argparse.Namespace) -> None:
 
 
 def _may_import_lazily(options: argparse.Namespace) -> bool:
-    """Whether the command neither forks, nor runs a user's class, as a rescue of data may."""
-    if options.command == "backup":
-        return not options.data_dir
-    return options.command in {"objects", "restore", "status"}
+    """Whether the command ends by itself, and neither forks nor runs a user's class."""
+    match options.command:
+        case "backup":
+            return not options.data_dir  # a rescue of data may run the class
+        case "objects":
+            return bool(options.action != "watch")
+        case "status":
+            return not options.watch
+        case _:
+            return bool(options.command == "restore")
 
 
 def _may_be_lazy(importer: str | None, _name: str, _from_list: object) -> bool:
@@ -104,11 +112,13 @@ def _run_node(options: argparse.Namespace) -> int:
     # The node installs its own handlers late, and PID 1 in a container ignores any signal that has
     # no handler. So this must precede the slow import.
     signal.signal(signal.SIGTERM, lambda _number, _frame: sys.exit(OK))
+    if options.owns_process:
+        gc.disable()  # until `run_node` has imported everything
     try:
         survive_hangups()
         output = node_output(options.log_format)
     except KeyboardInterrupt:
-        Output(stderr=True).print("paxos: interrupted")
+        LineOutput(stderr=True).print("paxos: interrupted")
         return UNKNOWN
     with output as error_output:
         return _run(options, error_output)

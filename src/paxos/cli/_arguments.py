@@ -5,7 +5,6 @@ implements it, and `paxos.cli.main` imports that function on demand.
 """
 
 import argparse
-import json
 import os
 import sys
 from collections.abc import Iterable, Mapping
@@ -13,6 +12,7 @@ from importlib import import_module
 from itertools import pairwise
 from pathlib import Path
 from typing import Any, NoReturn, Protocol
+lazy import json
 
 import paxos
 from paxos._printable import printable

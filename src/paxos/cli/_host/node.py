@@ -2,6 +2,7 @@
 
 import argparse
 import asyncio
+import gc
 import logging
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
@@ -17,13 +18,15 @@ from paxos.cli._host.entries import show_entries
 from paxos.cli._host.signals import stop_on_signal
 from paxos.cli._shell.argument_types import is_stream
 from paxos.cli._shell.logs import LoggedOutput, begin_log
-from paxos.cli._shell.output import FAILED, OK, Answer, Output, json_value, plural
+from paxos.cli._shell.output import FAILED, OK, Answer, LineOutput, Output, json_value, plural
+from paxos.cli._shell.terminal import discard_output
 from paxos.cli._status.replies import status_as_json
 from paxos.durable import write_ahead_log
 from paxos.durable.disk import real_disk
 from paxos.durable.errors import LostError
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.messages import NOTHING_ACCEPTED
+from paxos.objects._node.combined import with_objects
 from paxos.runtime import Cluster, LogServer, read_cluster_file, serve, serve_log
 from paxos.runtime._backup.format import read_backup, regular_path
 from paxos.runtime._bootstrap.first_start import (
@@ -36,6 +39,7 @@ from paxos.runtime._bootstrap.from_backup import BACKUP
 from paxos.runtime._capacity.allocator import use_one_arena
 from paxos.runtime._capacity.free_memory import free_addresses
 from paxos.runtime._capacity.process_memory import ROOT
+from paxos.runtime._config.early_imports import import_for_node
 from paxos.runtime._data_dir.create import inspect_store
 from paxos.runtime._data_dir.inspect import LAST_ENTRIES, LogInspection, inspect_log
 from paxos.runtime._data_dir.links import without_links
@@ -47,7 +51,6 @@ from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._classes.key_values import KeyValues
 from paxos.state_machine._privacy import for_log
 lazy from paxos.cli._host.backup import show
-lazy from paxos.objects._node.combined import with_objects
 
 _MESSAGE_OMITTED = "A node omits messages that may quote data: `paxos try-deploy` shows them"
 
@@ -65,10 +68,10 @@ def default_data_dir(cluster: Cluster, options: argparse.Namespace) -> Path:
     return beside_file
 
 
-def run_node(options: argparse.Namespace, out: Output) -> Answer:
+def run_node(options: argparse.Namespace, _out: Output) -> Answer:
     """Run a node until SIGTERM or SIGINT, or until it fails. Its last error is logged too."""
     try:
-        return _run_node(options, out)
+        return _run_node(options)
     except PaxosError as error:
         reason = for_log(str(error), error)
         if reason == str(error) or not isinstance(error, FaultError):  # such as an import error
@@ -76,11 +79,10 @@ def run_node(options: argparse.Namespace, out: Output) -> Answer:
         return FAILED, {"error": f"{reason}. {_MESSAGE_OMITTED}"}
 
 
-def _run_node(options: argparse.Namespace, out: Output) -> Answer:
+def _run_node(options: argparse.Namespace) -> Answer:
     begin_log(options.log_format)
     real_disk()  # fail at once on a platform that cannot run nodes
-    if options.log_format == "json" and not options.json:
-        out = LoggedOutput(logging.INFO)
+    out = _output_for(options)
     cluster = on_network(read_cluster_file(options.cluster), options.message_network)
     node_id = options.node
     data_dir = options.data_dir
@@ -102,6 +104,10 @@ def _run_node(options: argparse.Namespace, out: Output) -> Answer:
         raise MisuseError(f'a state machine needs a log: add mode = "log" to {options.cluster}')
     data_dir = without_links(data_dir)
     _share_memory_under_ulimit()
+    import_for_node(cluster)
+    if options.owns_process:
+        gc.freeze()  # the modules stay forever, so no collection needs to scan them
+        gc.enable()
     machine = None if own_class is None else load_for_node(own_class)
     try:
         with asyncio.Runner(loop_factory=new_event_loop) as runner:
@@ -119,6 +125,12 @@ def _run_node(options: argparse.Namespace, out: Output) -> Answer:
     if is_unused(data_dir):
         return FAILED, answer | {"error": f"{data_dir} is gone, so this node cannot start again"}
     return OK, answer
+
+
+def _output_for(options: argparse.Namespace) -> Output:
+    if options.log_format == "json" and not options.json:
+        return LoggedOutput(logging.INFO)
+    return LineOutput(quiet=options.json, keeps_newlines=False)
 
 
 def _share_memory_under_ulimit() -> None:
@@ -198,7 +210,7 @@ def _print(out: Output, text: str) -> None:
     try:
         out.print(text)
     except OSError:
-        out.console.on_broken_pipe()
+        discard_output()
 
 
 # Inspecting.

@@ -7,7 +7,6 @@ argparse prints the message of an `ArgumentTypeError`. Nothing heavy is imported
 # ruff: noqa: PTH110, PTH112, PTH116 - `Path` raises for a path that is not accessible
 
 import argparse
-import difflib
 import math
 import os
 import re
@@ -17,6 +16,7 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 from pathlib import Path
 from typing import IO, Final
+lazy import difflib
 lazy from datetime import UTC, datetime, timedelta
 
 from paxos.errors import MisuseError

@@ -9,9 +9,8 @@ from datetime import UTC, datetime
 from types import TracebackType
 from typing import Any
 
-import paxos.cli._shell.console  # noqa: F401  # pyright: ignore[reportUnusedImport] - see `node_output`
 from paxos._printable import EscapedMessage
-from paxos.cli._shell.output import Output
+from paxos.cli._shell.output import LineOutput, Output
 from paxos.cli._shell.terminal import PrintableFormatter
 from paxos.runtime._process.background_output import finish_output, write_output_in_background
 
@@ -49,13 +48,10 @@ class LoggedOutput(Output):
 
 @contextmanager
 def node_output(form: str) -> Generator[Output]:
-    """Keep the reader of the output from blocking the node. Yield where its last error goes.
-
-    The console is already imported, because that error may be a lack of memory or descriptors.
-    """
+    """Keep the reader of the output from blocking the node. Yield where its last error goes."""
     write_output_in_background(_formatter(form))
     try:
-        yield LoggedOutput(logging.ERROR) if form == "json" else Output(stderr=True)
+        yield LoggedOutput(logging.ERROR) if form == "json" else LineOutput(stderr=True)
     finally:
         finish_output()  # a `multiprocessing` worker runs no exit handlers
 

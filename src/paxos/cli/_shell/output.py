@@ -1,16 +1,17 @@
 """Command output, exit codes, and output files."""
 
-import json
 import os
 import signal
 import sys
 import textwrap
 from collections.abc import Iterable
+from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 from typing import IO, Any, TypeAlias
+lazy import json
 
-import msgspec
+lazy import msgspec
 lazy from rich.live import Live
 lazy from rich.text import Text
 
@@ -79,6 +80,21 @@ class Output:
         for name, text in rows:
             label = " " * indent + name.ljust(width + 2)
             self.print_wrapped(text, label)
+
+
+class LineOutput(Output):
+    """Prints single lines without the console, which is slow to import."""
+
+    def print(self, *objects: Any, **_: Any) -> None:
+        """Print these objects as one line."""
+        stream = sys.stderr if self._stderr else sys.stdout
+        if self.quiet or stream is None:  # it was closed
+            return
+        text = " ".join(map(str, objects))
+        escaped = printable(text) if self._keeps_newlines else one_line(text)
+        with suppress(BrokenPipeError):
+            stream.write(f"{escaped}\n")
+            stream.flush()
 
 
 def stop_if_killed(live: Live) -> None:
