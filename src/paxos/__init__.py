@@ -6,6 +6,16 @@ This package exports single-decree Paxos: the roles, their messages, quorums, le
 To build a service, start with `paxos.objects`, or with `paxos.state_machine` and `paxos.runtime`.
 """
 
+# Most programs need only some of these. The lab imports this file, so it cannot say `lazy`.
+__lazy_modules__ = [
+    "paxos.heartbeat",
+    "paxos.machine",
+    "paxos.messages",
+    "paxos.node",
+    "paxos.quorum",
+    "paxos.timing",
+]
+
 from paxos.errors import ConflictError, FaultError, MisuseError, PaxosError
 from paxos.heartbeat import HeartbeatNode
 from paxos.machine import Machine, Propose, Ready, Snapshot, Step, Tick

@@ -9,11 +9,21 @@ import pytest
 from paxos._engine.events import Restore
 from paxos.objects import ObjectCluster
 
-LAZY_PACKAGES = ["codec", "durable", "objects", "runtime", "state_machine", "store"]
+LAZY_PACKAGES = [
+    "blocking",
+    "codec",
+    "durable",
+    "log",
+    "objects",
+    "runtime",
+    "state_machine",
+    "store",
+]
 SERVER_MODULES = {
     "paxos.codec._log",
     "paxos.durable.write_ahead_log",
     "paxos._engine.log_service",
+    "paxos.log.proposer",
     "paxos.runtime._driver.disk_thread",
     "paxos.runtime._driver.loop",
     "paxos.runtime._server.log_server",
@@ -30,10 +40,13 @@ def printed_by(program):
     return done.stdout.split()
 
 
-@pytest.mark.long
 def test_a_client_does_not_load_the_server():
-    loaded = printed_by("import sys, paxos.blocking; print(*sys.modules)")
+    loaded = printed_by("import sys; from paxos.blocking import connect; print(*sys.modules)")
     assert SERVER_MODULES.isdisjoint(loaded)
+
+
+def test_the_blocking_package_loads_no_client_until_it_is_used():
+    assert "asyncio" not in printed_by("import sys, paxos.blocking; print(*sys.modules)")
 
 
 @pytest.mark.long

@@ -1,11 +1,16 @@
 """The inputs and outputs of a service."""
 
+# Clients do not need these. The lab imports this file, so it cannot say `lazy`.
+__lazy_modules__ = [
+    "paxos.state_machine._replica.replica",
+    "paxos.state_machine._replica.snapshots",
+]
+
 from abc import abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Protocol, TypeAlias
+from typing import Any, ClassVar, NamedTuple, Protocol, TypeAlias
 
-import paxos.state_machine
 from paxos._engine.capacity.headroom import Free
 from paxos._wire.peers import Part
 from paxos._wire.protocol import RefusalKind
@@ -18,14 +23,11 @@ from paxos.messages import Envelope
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._errors import MachineError, line_of
 from paxos.state_machine._privacy import for_log
+from paxos.state_machine._replica.replica import Replica, Restored
+from paxos.state_machine._replica.snapshots import Description
 from paxos.store._disk_tasks import DiskTask
 from paxos.store._snapshot_info import SnapshotInfo
 from paxos.store._task_results import Chunks
-
-if TYPE_CHECKING:  # clients import this module, too. At runtime, the package loads these on demand
-    import paxos.state_machine._replica.replica
-    import paxos.state_machine._replica.snapshots
-
 
 Client: TypeAlias = Any
 """The driver's own handle for a client. The service returns it with each reply."""
@@ -141,11 +143,11 @@ class Restore[M: StateMachine](Immutable, gc=True):
     It can run concurrently with everything else, preferably on its own thread.
     """
 
-    replica: paxos.state_machine._replica.replica.Replica[M]
-    description: paxos.state_machine._replica.snapshots.Description
+    replica: "Replica[M]"  # noqa: UP037 - msgspec would evaluate it, and so import it
+    description: "Description"  # noqa: UP037 - as above
     chunks: Chunks
 
-    def perform(self) -> paxos.state_machine._replica.replica.Restored[M]:
+    def perform(self) -> Restored[M]:
         """Load the snapshot into a new machine. Raises `SnapshotError` if that fails."""
         try:
             return self.replica.restored(self.description, self.chunks)

@@ -5,7 +5,7 @@ version ran differently, or that may meet the state that such a version has left
 are copies, because they must not follow a change of the current ones.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, ClassVar, Final
 
 from msgspec.structs import replace
 
@@ -44,6 +44,8 @@ def check_effects_were_allowed(objects: ObjectState) -> None:
 
 class OldVersions(_Current):
     """The first base class of `Objects`. The order of its effects must never change."""
+
+    _is_inspected_late: ClassVar[bool] = True
 
     # Commands that no client or leader sends.
 

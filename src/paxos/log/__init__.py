@@ -21,6 +21,16 @@ events that this package exports. To learn how it works, read in this order:
 - `LogProposer.learners` are nodes without a vote. `Learner` is the role that every node has.
 """
 
+# Clients do not need these. The lab imports this file, so it cannot say `lazy`.
+__lazy_modules__ = [
+    "paxos.log.events",
+    "paxos.log.log",
+    "paxos.log.log_node",
+    "paxos.log.messages",
+    "paxos.log.proposer",
+    "paxos.log.slots",
+]
+
 from paxos.log.entries import (
     Change,
     Commands,

@@ -31,7 +31,6 @@ from paxos.codec._decoders import convert, decode_toml
 from paxos.codec._log_limits import MAX_ENTRY_BYTES
 from paxos.durable.state_file import BLOCK_BYTES, MAX_SLOT_BYTES, capacity
 from paxos.errors import MisuseError
-from paxos.heartbeat import Timing
 from paxos.log.entries import MAX_MEMBERS, Configuration, Limits, Member
 from paxos.log.reads import Lease
 from paxos.quorum import Quorums
@@ -44,6 +43,7 @@ from paxos.runtime._config.tokens import Access
 from paxos.runtime._config.typos import typo_in
 from paxos.runtime._errors import OtherNodeError
 from paxos.state_machine._calls.sessions import REQUEST_OVERHEAD
+from paxos.timing import Timing
 
 MAX_FILE_BYTES = 1 << 20
 
