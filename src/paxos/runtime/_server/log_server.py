@@ -55,7 +55,6 @@ from paxos.runtime._capacity.memory_monitor import MemoryMonitor
 from paxos.runtime._client.inquiries import ask_applied_below
 from paxos.runtime._client.log_client import LogClient
 from paxos.runtime._config.cluster_file import Cluster, require_credentials
-from paxos.runtime._config.early_imports import import_for_node
 from paxos.runtime._config.tls import TLS
 from paxos.runtime._data_dir.links import without_links
 from paxos.runtime._data_dir.revocations import Revocations
@@ -160,7 +159,6 @@ async def serve_log[M: StateMachine](
         SyncHungError: The disk still hangs when the block exits.
     """
     cluster.require_log()
-    import_for_node(cluster)
     cluster = on_network(cluster, network, tls)
     require_credentials(cluster, tls)
     data_dir = without_links(Path(data_dir)) if disk is None else Path(data_dir)

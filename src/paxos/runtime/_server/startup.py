@@ -11,6 +11,7 @@ from paxos._engine.reports.advice import NEEDS_QUORUM
 from paxos.errors import MisuseError
 from paxos.runtime._bootstrap.first_start import bootstrap_log, machine_of_peers, pending_bootstrap
 from paxos.runtime._config.cluster_file import Cluster
+from paxos.runtime._config.early_imports import import_for_node
 from paxos.runtime._config.tls import TLS
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._recovery.recover import Recovered, UnknownMachineError, recover
@@ -42,6 +43,9 @@ class Startup:
     tls: TLS | None
     disk: durable.Disk | None
     worker: type[DiskThread]
+
+    def __post_init__(self) -> None:
+        import_for_node(self.cluster)
 
     async def bootstrapping_node(self) -> str | None:
         """Return the ID of the node whose bootstrap is in progress in the directory, if any."""
