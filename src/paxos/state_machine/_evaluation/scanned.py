@@ -38,10 +38,14 @@ class Scanned:
             self._indexed_runs += 1
         return self._index
 
-    def touched(self) -> Iterator[tuple[Any, Any]]:
-        """Yield the step and the value of each that the call may have changed, stored or kept."""
+    def take_touched(self) -> Iterator[tuple[Any, Any]]:
+        """Yield the step and the value of each that the call may have changed, stored or kept.
+
+        The others are freed by run, because freeing all in one step would stall the event loop.
+        """
         self._index = {}  # its references would count
-        self._indexed_runs = 0
-        for steps, values, find in self._runs:
+        self._runs.reverse()
+        while self._runs:
+            steps, values, find = self._runs.pop()
             for index in sorted(set(find())):
                 yield steps[index], values[index]

@@ -303,10 +303,10 @@ class BaseView(Operand):
     def _sift(self, scanned: Scanned) -> None:
         """After the call, make the scanned values live that it has touched, and drop the others."""
         self._interrupt_scans()
-        for step, value in scanned.touched():
+        self._scanned = None
+        for step, value in scanned.take_touched():
             if step not in self._live and self._is_stored(step):
                 self._live[step] = value
-        self._scanned = None
 
     def _is_stored(self, step: Any) -> bool:
         """Whether `_live` may have this step, although the call has not assigned it."""
