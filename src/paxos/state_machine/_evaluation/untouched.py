@@ -21,6 +21,9 @@ from paxos.state_machine._evaluation.shapes import Adapted, Shape
 type Finder = Callable[[], Iterable[int]]
 """Returns the index of each value that may have been touched, perhaps more than once."""
 
+type _Reader = Callable[[list[Any]], list[Any]]
+"""Returns a new list, with the keys or the items of each container."""
+
 _MAX_DEPTH: Final = 5
 _CONTAINERS: Final = (list, deque, set, dict)
 
@@ -81,7 +84,7 @@ def _of_records(shape: CompositeShape, records: list[Any], depth: int) -> Finder
 def _of_containers(shape: Container, containers: list[Any], depth: int) -> Finder:
     lengths = list(map(len, containers))
     starts = list(accumulate(lengths, initial=0))
-    readers = [list, _values_of] if shape.kind is dict else [list]
+    readers: list[_Reader] = [list, _values_of] if shape.kind is dict else [list]
     columns = [list(chain.from_iterable(read(containers))) for read in readers]
     finders = list(map(finder_of, shape.parts, columns, repeat(depth + 1)))
 
@@ -89,7 +92,7 @@ def _of_containers(shape: Container, containers: list[Any], depth: int) -> Finde
         resized = list(_where(map(ne, map(len, containers), lengths)))
         yield from resized
         for read, column, find_inner in zip(readers, columns, finders, strict=True):
-            contents: list[Any] = read(containers)
+            contents = read(containers)
             for index in resized:  # so that the later items keep their positions
                 contents[index] = column[starts[index] : starts[index + 1]]
             replaced = _where(map(is_not, chain.from_iterable(contents), column))
