@@ -246,6 +246,12 @@ def next_page(objects: Objects, page: Page) -> Page | None:
     return objects.view(*STOCK, page.number, page.start)
 
 
+def test_the_pages_of_a_view_grow_up_to_a_limit(objects: Objects) -> None:
+    for key in range(27):
+        objects.put(*STOCK, b"%d" % key, b"1")
+    assert [*map(len, viewed(objects, b""))] == [2, 2, 4, 8, 8, 6]
+
+
 def test_a_view_is_kept_until_its_last_reader_has_finished(objects: Objects) -> None:
     first = objects.view(*STOCK, 0, 0)
     assert objects.view(*STOCK, 0, 0) == first

@@ -1,7 +1,8 @@
 """The change history for watchers, and the reading of whole objects in pages."""
 
+from bisect import bisect_right
 from collections.abc import Iterable
-from itertools import chain, islice
+from itertools import accumulate, chain, islice
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final, cast
 
@@ -37,6 +38,9 @@ MAX_SEARCHED: Final = 2048
 MAX_MATCHES: Final = 20_000
 """How many keys one step takes from a sorted index. If more match, the object is scanned."""
 
+MAX_PAGE_GROWTH: Final = 4
+"""The later pages of a view hold up to this many times `page_items`, which saves read rounds."""
+
 MATCHES: Final = 1 << 40
 """What is added to a position in a view of only the keys with a prefix."""
 
@@ -71,7 +75,7 @@ class HistoryStore(ObjectState):
             number = stored.changed
             matches = self._matches(name, stored.entries, prefix)
             found = stored.entries if matches is None else matches
-            scanned, page = self._scan(found.items(), prefix)
+            scanned, page = self._scan(islice(found.items(), self.page_items), prefix)
             if scanned == len(found):  # what fits into one page needs no view
                 return Page(number, start=0, entries=self._without_overdue(name, page))
             if matches is not None:
@@ -119,7 +123,10 @@ class HistoryStore(ObjectState):
             return None
         if start == 0:
             view.readers += 1
-        part = slice(start, start + self.page_items)
+        count = self.page_items
+        if not prefix:  # with one, each entry takes a call in Python
+            count = min(max(count, start), MAX_PAGE_GROWTH * count)
+        part = slice(start, start + count)
         candidates = zip(view.keys[part], view.values[part], strict=True)
         scanned, page = self._scan(candidates, prefix)
         page = self._without_overdue(name, page)
@@ -243,12 +250,10 @@ class HistoryStore(ObjectState):
 
     def _scan(self, entries: Iterable[Entry], prefix: bytes) -> tuple[int, list[Entry]]:
         """Scan one page. Return the number of entries scanned, and those that match the prefix."""
-        scanned = list(islice(entries, self.page_items))
-        if not prefix:  # most pages fit, which takes no call for each entry to find out
-            size = ITEM_BYTES * len(scanned) + sum(map(len, chain.from_iterable(scanned)))
-            if size <= self.page_bytes:
-                return len(scanned), scanned
-        page = self._page(_sized_if_matching(entry, prefix) for entry in scanned)
+        if not prefix:
+            fitting = _first_page(list(entries), self.page_bytes)
+            return len(fitting), fitting
+        page = self._page(_sized_if_matching(entry, prefix) for entry in entries)
         return len(page), [entry for entry in page if entry is not None]
 
     def _current_index(self) -> ChangeIndex:
@@ -316,6 +321,17 @@ def has_prefix(key: bytes | None, prefix: bytes) -> bool:
         return True
     header_bytes = HEADER_BYTES.get(key[0], 1)
     return key.startswith(prefix, header_bytes)
+
+
+def _first_page(entries: list[Entry], room: int) -> list[Entry]:
+    """Return as many entries as fit, but at least one, without a call in Python for each."""
+    ends = list(accumulate(map(len, chain.from_iterable(entries))))  # of each key and value
+
+    def size_of_first(count: int) -> int:
+        return ITEM_BYTES * count + ends[2 * count - 1]
+
+    fitting = bisect_right(range(1, len(entries) + 1), room, key=size_of_first)
+    return entries[: max(fitting, 1)]
 
 
 def _sized_if_matching(entry: Entry, prefix: bytes) -> tuple[int, Entry | None]:

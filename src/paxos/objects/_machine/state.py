@@ -119,7 +119,7 @@ class ObjectState(TypedStateMachine):
     """The maximum size of one result. Only a single larger item exceeds it."""
 
     page_items: ClassVar[int] = 1000
-    """The maximum number of entries in one page of a view."""
+    """The maximum number of entries in one page. The later pages of a view may have more."""
 
     max_removed: ClassVar[int] = 500
     """How many keys of ended leases one command removes. Later ticks remove the rest."""
