@@ -200,11 +200,11 @@ class LoopThread:
             self._end(call, FORKED if self.is_forked else CLOSED)
 
     def _post_awaited(self, call: ThreadCall[Any]) -> bool:
-        if not self._resuming.is_awaited or self.is_forked:
+        if not self._resuming.is_awaited() or self.is_forked:
             return self._post(partial(self._begin, call))
         self._queued.append((copy_context(), call))
         # Ask again, because the loop may have emptied the queue just before.
-        return self._resuming.is_awaited or self._post(self._begin_queued)
+        return self._resuming.is_awaited() or self._post(self._begin_queued)
 
     def _begin_after_callers(self) -> None:
         self._resuming.wait()

@@ -23,7 +23,6 @@ class Resuming:
         self._calls: set[object] = set()
         self._all_resumed: _thread.LockType | None = None
 
-    @property
     def is_awaited(self) -> bool:
         """Whether the loop has yet to return from `wait`, so that nobody needs to wake it."""
         return self._all_resumed is not None
