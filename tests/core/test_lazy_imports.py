@@ -8,6 +8,10 @@ import pytest
 
 from paxos._engine.events import Restore
 from paxos.objects import ObjectCluster
+from paxos.objects._client.reserve import EPHEMERAL_WRITES
+from paxos.objects._leases.lease_client import PRIORITIES
+from paxos.objects._leases.lease_driver import CHECKED_EARLIER
+from paxos.objects._machine.machine import Objects
 
 LAZY_PACKAGES = [
     "blocking",
@@ -72,6 +76,11 @@ def test_every_export_is_listed_before_it_is_loaded(package):
 def test_a_submodule_is_an_attribute_of_its_package():
     program = "import paxos.runtime; print(paxos.runtime._server.__name__)"
     assert printed_by(program) == ["paxos.runtime._server"]
+
+
+@pytest.mark.parametrize("name", sorted({*PRIORITIES, *CHECKED_EARLIER, *EPHEMERAL_WRITES}))
+def test_a_command_that_a_client_names_without_inspecting_it_exists(name):
+    assert getattr(Objects, name).kind == "command"
 
 
 @pytest.mark.parametrize("annotated", [ObjectCluster.__init__, Restore, Restore.perform])

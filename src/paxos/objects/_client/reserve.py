@@ -8,7 +8,6 @@ from contextvars import ContextVar
 from typing import Any, Final
 
 from paxos._engine.client.operations import Priority
-from paxos.objects._machine.machine import Objects
 from paxos.runtime._client.log_client import LogClient
 from paxos.runtime._errors import ClusterFullError
 from paxos.state_machine._classes.application import Call
@@ -19,7 +18,7 @@ MAX_DELAY: Final = 5.0
 
 log = logging.getLogger("paxos.objects")
 
-EPHEMERAL_WRITES: Final = frozenset({Objects.put_under.name, Objects.swap_under.name})
+EPHEMERAL_WRITES: Final = frozenset({"put_under", "swap_under"})
 """A program that cannot register would exit, and might take its node along."""
 
 _is_essential: Final = ContextVar("paxos essential writes", default=False)

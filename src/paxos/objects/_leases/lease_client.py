@@ -55,15 +55,16 @@ Process: TypeAlias = tuple[str, int] | None
 """The host name and process ID to record in the log, or None."""
 
 PRIORITIES: Final = {
-    Objects.open_lease.name: Priority.URGENT,  # its lease starts to expire while it waits
-    Objects.renew.name: Priority.RENEWAL,
-    Objects.release.name: Priority.RELEASE,
-    Objects.refund.name: Priority.RELEASE,
-    Objects.return_later.name: Priority.RELEASE,
-    Objects.finish.name: Priority.RELEASE,
-    Objects.finish_many.name: Priority.RELEASE,
-    Objects.end_lease.name: Priority.RELEASE,
+    "open_lease": Priority.URGENT,  # its lease starts to expire while it waits
+    "renew": Priority.RENEWAL,
+    "release": Priority.RELEASE,
+    "refund": Priority.RELEASE,
+    "return_later": Priority.RELEASE,
+    "finish": Priority.RELEASE,
+    "finish_many": Priority.RELEASE,
+    "end_lease": Priority.RELEASE,
 }
+"""By name, because each `Objects.command` is inspected on its first use, which slows the import."""
 
 
 def priority_of(call: Call[Any]) -> Priority:

@@ -36,7 +36,7 @@ RELEASE_TIMEOUT: Final = 1.0
 """How many seconds a block waits on exit for the release, which then continues in the background.
 """
 
-CHECKED_EARLIER: Final = frozenset({Objects.put_again.name, Objects.take_many.name})
+CHECKED_EARLIER: Final = frozenset({"put_again", "take_many"})
 """These repeat names and values whose size has been checked, and may add a few bytes to them."""
 
 CLOSED: Final = "the cluster was closed before this write was sent"
