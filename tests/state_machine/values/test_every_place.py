@@ -362,6 +362,18 @@ def test_one_item_of_a_long_list_that_fails_its_constraint_is_refused(place, ite
         place(list[record]).write([record(good)] * 500 + [record(bad)])
 
 
+@dataclass
+class Link:
+    rest: Link | None
+
+
+def test_an_argument_that_is_too_deep_for_the_quick_check_gets_the_slow_one():
+    chain = None
+    for _ in range(300):
+        chain = Link(chain)
+    assert places.Argument(Link).write(chain)
+
+
 def test_a_value_without_its_label_is_told_the_labels():
     with pytest.raises(MisuseError, match="only key is one of Path, str"):
         places.ObjectValue(Path | str).coder.decode(msgpack.encode("/a"))

@@ -65,8 +65,8 @@ class Screen:
         """Whether msgspec alone stores these parts of a value as they are. It must be finite."""
         try:
             return self._all_pass(self._root, [value])
-        except AttributeError, LookupError, TypeError, ValidationError:
-            # A field is absent, a zone is unhashable, or a constraint fails.
+        except AttributeError, LookupError, RecursionError, TypeError, ValidationError:
+            # A field is absent, the value is deep, a zone is unhashable, or a constraint fails.
             return False
 
     def _all_pass(self, declared: Type, found: Iterable[Any]) -> bool:
