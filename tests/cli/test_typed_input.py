@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 from datetime import UTC, datetime, timedelta
+from decimal import Decimal
 from importlib import import_module
 from typing import Any
 
@@ -138,6 +139,11 @@ def test_plain_text_needs_no_quotes(text):
 @pytest.mark.parametrize("text", ["[INFO] ready", "[::1]:7000", "{name} has joined", "{0}px"])
 def test_text_that_begins_with_a_word_in_brackets_needs_no_quotes(text):
     assert parse_json("VALUE", text, Any, "Any") == text
+
+
+def test_a_number_beyond_the_range_of_a_decimal_is_refused():
+    with pytest.raises(MisuseError):
+        parse_json("VALUE", "1e" + "9" * 30, Decimal | float, "it")
 
 
 def test_a_union_is_ambiguous_only_for_its_own_kinds(capsys):

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from contextlib import suppress
-from decimal import Decimal
+from decimal import Decimal, InvalidOperation
 from functools import partial
 from math import isinf
 from typing import Any, Final
@@ -51,6 +51,8 @@ def _decode(declared: Type, read: Read, text: str | bytes) -> Any:
         return read(msgpack.encode(_retyped(_parse(text), declared)))
     except OverflowError as error:
         raise ValidationError(str(error)) from None
+    except InvalidOperation:
+        raise ValidationError("Number out of range") from None
 
 
 def _retyped(value: Any, declared: Type) -> object:
