@@ -47,8 +47,8 @@ class Shop(TypedStateMachine):
     seats: set[Seat]
     sold: int = 0
     limit: Final[int] = 10
-    fees: Final[dict[str, int]] = {"post": 4}
-    lapsed: Final[list[str]] = []
+    stock: Final[dict[str, int]] = {"tea": 9}
+    lapsed: list[str]
     timers: Timers
     mail: Outbox[str]
 
@@ -66,6 +66,7 @@ class Shop(TypedStateMachine):
         )
         self.seats.add(Seat(1))
         self.sold += 1
+        self.stock["tea"] -= 1
         self.timers.set("unpaid", 30, Shop.lapse.call(seat="unpaid"))
         self.timers.set("paid", 30, Shop.lapse.call(seat="paid"))
         self.mail.put("thanks")

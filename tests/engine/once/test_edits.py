@@ -1,13 +1,16 @@
 """Each kind of edit is deployed and rolled back, and `try-deploy` predicts both outcomes."""
 
 import asyncio
-from typing import NamedTuple
+from typing import Annotated, NamedTuple
 
 import pytest
+from msgspec import Meta
 
 from engine.once.deploy_kit import nodes_in, release, trial_of
 from paxos.errors import MisuseError, PaxosError
 from paxos.state_machine import CommandError
+from paxos.state_machine._evaluation.gaps import gaps_between, release_schema
+from paxos.state_machine._evaluation.layout import Layout
 from runtime.event_loop import in_event_loop
 
 WORKS = "works"
@@ -186,6 +189,25 @@ async def test_a_trial_predicts_the_deploy_and_the_rollback(name, tmp_path):
         assert edit.says in "; ".join(trial.problems)
 
 
+@pytest.mark.parametrize(
+    ("before", "after", "is_one_way"),
+    [
+        (Meta(ge=0), Meta(gt=0), False),
+        (Meta(gt=0), Meta(ge=1), False),
+        (Meta(le=9), Meta(lt=9), False),
+        (Meta(gt=0), Meta(ge=0), True),
+        (Meta(le=9), Meta(lt=11), True),
+        (Meta(ge=0), Meta(le=9), True),
+    ],
+)
+def test_a_bound_is_compared_with_an_open_or_closed_one(before, after, is_one_way):
+    def schema(bound):
+        hints = {"cost": Annotated[int, bound]}
+        return release_schema(Layout(release(), hints, {"cost": 3}, None))
+
+    assert bool(gaps_between(schema(after), schema(before))) == is_one_way
+
+
 @in_event_loop
 async def test_a_second_attempt_is_one_way_too(tmp_path):
     new = release(("item: str", "item: str | None"))
@@ -203,7 +225,6 @@ async def test_a_second_attempt_is_one_way_too(tmp_path):
         ([], 0),
         ([("sold: int = 0", "sold: int = 5")], 0),
         ([("= 10", "= 20")], 1),
-        ([('"post": 4', '"post": 5')], 1),
         ([("Final[int] = 10", "ClassVar[int] = 20"), removal("limit")], 0),
     ],
 )
@@ -216,7 +237,6 @@ async def test_the_trial_and_the_node_say_that_an_edited_final_has_no_effect(
     async with nodes_in(tmp_path) as nodes:
         await nodes.start("A", old)
         await nodes.call(old.write.call())
-        await nodes.call(old.lapse.call("a"))
         await nodes.stop("A")
         notes = "\n".join(trial_of(nodes, new).notes)
         await nodes.start("A", new)

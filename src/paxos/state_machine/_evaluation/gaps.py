@@ -72,16 +72,21 @@ def _looser_limits(writer: Stored, reader: Stored) -> Iterator[Gap]:
         for kind in writer.places[place].kinds:
             written = writer.limits.get(place, {}).get(kind, {})
             for name, limit in reader.limits[place].get(kind, {}).items():
-                if name not in written or not _is_as_strict(name, written[name], limit):
+                if not any(_implies(*own, name, limit) for own in written.items()):
                     yield Gap(place, f"a value that fails {name}={limit}")
 
 
-def _is_as_strict(name: str, limit: str, other: str) -> bool:
-    if name in {"gt", "ge", "min_length"}:
+def _implies(name: str, limit: str, other_name: str, other: str) -> bool:
+    """Whether each value that meets the first constraint also meets the other."""
+    names = {name, other_name}
+    admits_limit = (name, other_name) in {("ge", "gt"), ("le", "lt")}
+    if admits_limit and Decimal(limit) == Decimal(other):
+        return False
+    if names <= {"gt", "ge"} or names == {"min_length"}:
         return Decimal(limit) >= Decimal(other)
-    if name in {"lt", "le", "max_length"}:
+    if names <= {"lt", "le"} or names == {"max_length"}:
         return Decimal(limit) <= Decimal(other)
-    return limit == other
+    return (name, limit) == (other_name, other)
 
 
 def _unknown_values(written: StoredPlace, read: StoredPlace) -> Iterator[str]:

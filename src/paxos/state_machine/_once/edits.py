@@ -8,11 +8,9 @@ from paxos.state_machine._evaluation.schema import check_former_handles
 from paxos.state_machine._evaluation.shapes import Shape
 from paxos.state_machine._once.handles import names_in_force
 from paxos.state_machine._once.recorded import Recorded
-from paxos.state_machine._tree.nodes import Node, join, size_of
+from paxos.state_machine._tree.nodes import Node, join
 from paxos.state_machine._types.equality import are_equal
 from paxos.state_machine._types.stored_as import removed_from
-
-_MAX_GROWTH: Final = 4
 
 
 def check_edits(recorded: Recorded, level: int, former_handles: Collection[str]) -> list[str]:
@@ -41,22 +39,19 @@ def _orphaned_timers(recorded: Recorded, level: int) -> Iterator[str]:
 def _edited_constants(recorded: Recorded, layout: Layout) -> Iterator[str]:
     for name, (shape, (key,)) in layout.attributes.items():
         node = recorded.tree.root.get(key) if isinstance(key, bytes) else None
-        if node is None or not _is_final(layout.hints[name]):
-            continue
-        if _looks_edited(shape, node, recorded.blueprint.initial[name]):
+        if node is None or shape.is_mutable or not _is_final(layout.hints[name]):
+            continue  # commands may change the contents of a mutable one
+        if _differs(shape, node, recorded.blueprint.initial[name]):
             yield (
                 f"{layout.class_name}.{name} is Final, but it is state, so its stored value "
                 "stays, although its default differs. For a constant, replace Final with ClassVar, "
                 f'and add `__paxos_removed__ = ("{shape.place}",)`. If its default is generated, '
-                "or commands change it, remove Final"
+                "remove Final"
             )
 
 
-def _looks_edited(shape: Shape, stored: Node, default: Any) -> bool:
-    """Whether a stored value differs from its default, unless commands seem to have filled it."""
+def _differs(shape: Shape, stored: Node, default: Any) -> bool:
     data = shape.checked(default, shape.encode(default))
-    if shape.is_mutable and (not default or size_of(stored) > _MAX_GROWTH * len(data)):
-        return False
     if join(stored) == data:
         return False
     try:  # the order of a set differs between processes
