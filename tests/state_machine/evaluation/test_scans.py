@@ -51,7 +51,7 @@ class Order:
     note: Note = field(default_factory=Note)
     lines: list[Line] = field(default_factory=lambda: [Line(), Line()])
     tags: set[str] = field(default_factory=lambda: {"new"})
-    steps: dict[str, deque[int]] = field(default_factory=lambda: {"a": deque([1])})
+    steps: dict[str, list[int]] = field(default_factory=lambda: {"a": [1]})
 
 
 @dataclass
@@ -64,6 +64,7 @@ class Shop(TypedStateMachine):
     in_order: list[Order]
     prices: dict[int, Price]
     numbers: dict[int, int]
+    queues: dict[int, deque[int]]
     spare: list[Line]
 
     def execute(self, name, code):
@@ -96,7 +97,7 @@ class Shop(TypedStateMachine):
 
 def shop(name, leaf_bytes=512):
     leader = Leader(Shop, leaf_bytes)
-    item = {"prices": "Price(n)", "numbers": "n"}.get(name, "Order(n)")
+    item = {"prices": "Price(n)", "numbers": "n", "queues": "deque([n])"}.get(name, "Order(n)")
     loop = f"for n in range({SIZE})"
     value = f"[{item} {loop}]" if name == "in_order" else f"{{n: {item} {loop}}}"
     leader.call(Shop.run.call(name, f"self.{name} = {value}"))
@@ -138,6 +139,7 @@ MISTAKES = [
     "a.color = Size.SMALL",
     "orders[0] = a",
     "a.lines = b.lines",
+    "a.__dict__ = vars(b)",
     "a.steps['b'] = b.steps['a']",
     "self.spare = a.lines",
     "self.spare.append(b.lines[1])",
@@ -160,8 +162,17 @@ def test_a_mistake_with_a_scanned_record_is_refused(name, code):
         shop(name).call(Shop.run.call(name, PICK + code))
 
 
+def test_a_new_maxlen_of_a_scanned_deque_is_saved():
+    leader = shop("queues", 64)
+    leader.call(Shop.run.call("queues", "list(scan())[30].__init__([30], 5)"))
+    assert leader.ask(Shop.ask.call("queues", "r = orders[30].maxlen")) == "5"
+
+
 @each_container
-@pytest.mark.parametrize(("kept", "change"), [("a", "number = 0"), ("a.lines[1]", "count = 0")])
+@pytest.mark.parametrize(
+    ("kept", "change"),
+    [("a", "number = 0"), ("a.lines[1]", "count = 0"), ("vars(a)", "get('lines').pop()")],
+)
 def test_a_change_to_what_an_earlier_scan_has_kept_is_refused(name, kept, change):
     leader = shop(name)
     leader.call(Shop.run.call(name, f"{PICK}KEPT[:] = [{kept}]"))

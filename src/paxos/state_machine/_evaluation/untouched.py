@@ -6,7 +6,6 @@ field of all values, so that its loop runs in C.
 """
 
 from bisect import bisect_right
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import accumulate, chain, compress, count, repeat
@@ -25,7 +24,8 @@ type _Reader = Callable[[list[Any]], list[Any]]
 """Returns a new list, with the keys or the items of each container."""
 
 _MAX_DEPTH: Final = 5
-_CONTAINERS: Final = (list, deque, set, dict)
+_CONTAINERS: Final = (list, set, dict)
+"""These have nothing but their items, unlike a deque with its `maxlen`."""
 
 _IN_A_LIST: Final = max(map(getrefcount, [object()]))
 """The count of references to an object that only one list holds."""
@@ -66,11 +66,14 @@ def _of_records(shape: CompositeShape, records: list[Any], depth: int) -> Finder
     getters = [attrgetter(field.name) for field in shape.fields]
     columns = [list(map(get, records)) for get in getters]
     finders = list(map(finder_of, shape.parts, columns, repeat(depth + 1)))
+    has_mutable_parts = any(part.is_mutable for part in shape.parts)
 
     def find() -> Iterator[int]:
         if not shape.are_ordinary(records):
             yield from range(len(records))
             return
+        if has_mutable_parts and hasattr(records[0], "__dict__"):  # sharing it shares the parts
+            yield from _shared(list(map(vars, records)), _IN_A_LIST + 1)
         for get, column, find_inner in zip(getters, columns, finders, strict=True):
             try:
                 yield from _where(map(is_not, map(get, records), column))
