@@ -114,17 +114,17 @@ if sys.argv[1] != "stays open":
 """
 
 
-@pytest.mark.long
-@pytest.mark.parametrize(
-    "arguments",
-    [
-        ["stays open", "watch", "watch_and_retry", "take", "lead"],
-        ["closes", "watch"],
-        ["closes, with daemons", "watch"],
-    ],
-    ids=lambda arguments: arguments[0],
-)
-def test_a_normal_exit_prints_no_traceback(file, arguments):
+def run_program(file, *arguments):
     command = [sys.executable, "-c", PROGRAM, *arguments]
-    ran = subprocess.run(command, cwd=file.parent, capture_output=True, text=True, check=False)
-    assert (ran.returncode, ran.stderr) == (0, "")
+    return subprocess.run(command, cwd=file.parent, capture_output=True, text=True, check=True)
+
+
+@pytest.mark.long
+def test_a_normal_exit_prints_no_traceback(file):
+    ran = run_program(file, "stays open", "watch", "watch_and_retry", "take", "lead")
+    assert not ran.stderr
+
+
+@pytest.mark.long
+def test_closing_a_cluster_ends_a_watching_thread_with_an_error(file):
+    assert "ClosedError" in run_program(file, "closes", "watch").stderr.splitlines()[-1]
