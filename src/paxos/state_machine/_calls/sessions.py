@@ -16,7 +16,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from enum import Enum
-from itertools import groupby, islice, repeat
+from itertools import islice, repeat
 from math import inf
 from operator import attrgetter, gt, itemgetter
 from typing import Annotated, Final, NamedTuple, TypeAlias
@@ -398,8 +398,6 @@ class Outcome(Struct, frozen=True, array_like=True, gc=False):
         raise error(reason or self.verdict.name.lower().replace("_", " "))
 
 
-_session_of: Final = attrgetter("session")
-_sequence_of: Final = attrgetter("sequence")
 _answer_of: Final = attrgetter("answer")
 
 
@@ -705,42 +703,6 @@ class Sessions:
         if self._kept > self._max_kept:
             self._evict()
         return outcome
-
-    def cache_new(self, outcomes: list[Outcome], acknowledged_below: Iterable[int]) -> int:
-        """Do what `apply` does for requests that give these results, and return for how many.
-
-        This stops no later than at one that must not run, or that reaches a limit. Pass the rest
-        to `apply`.
-        """
-        largest = max(map(len, map(_answer_of, outcomes))) + ANSWER_OVERHEAD
-        if largest > self._small_bytes or self._kept + _cached_size(outcomes) > self._max_kept:
-            return 0
-        count = 0
-        headers = zip(map(_session_of, outcomes), acknowledged_below, strict=True)
-        for (id, below), group in groupby(headers):
-            end = count + len([*group])
-            session = self._sessions.get(id)
-            if session is None or not self._cache_all(session, below, outcomes[count:end]):
-                break
-            count = end
-        return count
-
-    def _cache_all(self, session: _Session, below: int, outcomes: list[Outcome]) -> bool:
-        """Return False, and change nothing, unless all are new and within the window."""
-        new = dict(zip(map(_sequence_of, outcomes), outcomes, strict=True))
-        if len(new) < len(outcomes) or not session.answers.keys().isdisjoint(new):
-            return False
-        first = max(session.first, below)
-        if min(new) < first or max(new) >= first + self._sure_window:
-            return False
-        self._sessions.move_to_end(session.id)
-        if below > session.first:
-            self._forget(session, below)
-        session.answers |= new
-        size = _cached_size(outcomes)
-        session.kept += size
-        self._kept += size
-        return True
 
     def is_settled(self, id: SessionID | None, sequence: int) -> bool:
         """Whether `apply` would not run this request, now or later."""

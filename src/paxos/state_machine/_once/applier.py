@@ -1,8 +1,6 @@
 """Applies chosen records. Nothing here runs the user's code, so all nodes get the same state."""
 
 from collections.abc import Callable
-from itertools import chain, repeat
-from operator import attrgetter
 from typing import Final, TypeAlias
 
 from paxos.state_machine._calls.sessions import (
@@ -14,7 +12,6 @@ from paxos.state_machine._calls.sessions import (
     StepID,
     Verdict,
 )
-from paxos.state_machine._disk.receipts import Receipts
 from paxos.state_machine._fenced_calls import Fences
 from paxos.state_machine._incidents import FailedTimer, Incidents
 from paxos.state_machine._inspection.logged_calls import name_of_call, typed_name_of
@@ -38,16 +35,6 @@ RecordListener: TypeAlias = Callable[[RecordPart, StepOutcomes], None]
 
 _ANSWERED: Final = Verdict.ANSWERED
 _DONE: Final = Outcome(None, 0, _ANSWERED)
-
-_USUAL: Final = (ClientCall, _ANSWERED, ())
-_kind_of: Final = attrgetter("cause.__class__", "verdict", "effects")
-_fences_of: Final = attrgetter("cause.fences")
-_session_of: Final = attrgetter("cause.session")
-_sequence_of: Final = attrgetter("cause.sequence")
-_acknowledged_below: Final = attrgetter("cause.acknowledged_below")
-_answer_of: Final = attrgetter("answer")
-_changes_of: Final = attrgetter("changes")
-_new_map: Final[Callable[[tuple[()]], dict[int, bytes]]] = dict
 
 
 class Applier:
@@ -82,9 +69,9 @@ class Applier:
             return []
         if record.unix_time:
             recorded.record_time(record.unix_time)
-        steps = record.steps
-        outcomes = self._apply_together(steps) if len(steps) > 1 and _are_usual(steps) else []
-        for step in steps[len(outcomes) :]:
+        outcomes: StepOutcomes = []
+        count = len(record.steps)
+        for step in record.steps:
             self._has_taken_effect = False
             self._replaced = {}
             outcomes.append(self._apply_step(step))
@@ -93,31 +80,15 @@ class Applier:
             elif not (step.changes or step.statements):
                 self.replaced.append(None)
             else:
+                count = len(outcomes) - 1
                 break  # the later steps have seen these changes
-        if self.replaced:
-            recorded.last = step_after(part.first, len(self.replaced) - 1)
+        if count:
+            recorded.last = step_after(part.first, count - 1)
         return outcomes
 
     def _follows(self, base: StepID) -> bool:
         """Whether a record was evaluated on the present state."""
         return base == self._recorded.last
-
-    def _apply_together(self, steps: list[RecordStep]) -> StepOutcomes:
-        """Apply the first of these usual steps, as far as their sessions would run them."""
-        numbers = map(_session_of, steps), map(_sequence_of, steps)
-        outcomes = [*map(Outcome, *numbers, repeat(_ANSWERED), map(_answer_of, steps))]
-        count = self._sessions.cache_new(outcomes, map(_acknowledged_below, steps))
-        steps = steps[:count]
-        recorded = self._recorded
-        replaced = [*map(_new_map, repeat((), count))]
-        changes = [*map(recorded.tree.apply, map(_changes_of, steps), replaced)]
-        self.replaced += replaced
-        if recorded.on_changes is not None:
-            recorded.on_changes([*chain.from_iterable(changes)])
-        if recorded.receipts is not None:
-            for step in steps:
-                self._pass_to_database(step, recorded.receipts)
-        return [*outcomes[:count]]
 
     def _apply_step(self, step: RecordStep) -> Outcome | None:
         if step.effects and not self._recorded.host.may_store(step.effects):
@@ -175,17 +146,9 @@ class Applier:
         if step.effects:
             recorded.host.store(step.effects)
         if recorded.receipts is not None:
-            self._pass_to_database(step, recorded.receipts)
-
-    def _pass_to_database(self, step: RecordStep, receipts: Receipts) -> None:
-        if step.statements:
-            self._recorded.append_statements(step.statements, receipts.migrated)
-        receipts.is_scan_requested |= step.wants_scan
-
-
-def _are_usual(steps: list[RecordStep]) -> bool:
-    """Whether all are calls that have succeeded, without fences, timers or jobs."""
-    return all(map(_USUAL.__eq__, map(_kind_of, steps))) and not any(map(_fences_of, steps))
+            if step.statements:
+                recorded.append_statements(step.statements, recorded.receipts.migrated)
+            recorded.receipts.is_scan_requested |= step.wants_scan
 
 
 def joined_record(parts: list[RecordPart], part: RecordPart) -> bytes | None:
