@@ -13,6 +13,7 @@ import pytest
 from objects.commands import LEASES, LOCKS, NAMES, random_calls
 from objects.local import on_local_nodes
 from paxos._engine.divergence.observer import Observer
+from paxos._engine.log_service import LogService
 from paxos.objects import ObjectCluster
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.records import Watched
@@ -21,6 +22,9 @@ from paxos.testing import AsyncLocalCluster, run_in_virtual_time
 from support.scale import counting, newest
 
 BATCH = 20
+
+PERIODIC = (Objects.elapse.function, Objects.renew.function, LogService._tick)
+"""These can fall into any operation. They are measured while the cluster is idle."""
 
 
 async def drain(items: Any, count: int) -> None:
@@ -112,7 +116,7 @@ async def steps_of_operations(size: int) -> dict[str, list[int]]:
         runs, found = operations(cluster, size), {}
         runs["a program ends"] = lambda: end_program(program, local.dict[int, int]("online"))
         for name, run in runs.items():
-            periodic = () if name in {"idle", "a program ends"} else (Objects.elapse, Objects.renew)
+            periodic = () if name in {"idle", "a program ends"} else PERIODIC
             with counting(*periodic) as found[name]:
                 await asyncio.ensure_future(run())
         return found

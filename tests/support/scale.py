@@ -17,9 +17,9 @@ SIMULATED_DISK = {"paxos.proof.sim.disk_state", "paxos.proof.sim.simulated_disk"
 
 @contextmanager
 def counting(*skipped: Any) -> Iterator[list[int]]:
-    """Count the lines of each step of the event loop, except steps that run these commands."""
+    """Count the lines of each step of the event loop, except steps that run these functions."""
     steps, before = [0], sys.gettrace()
-    codes, is_skipped = {command.function.__code__ for command in skipped}, False
+    codes, is_skipped = {function.__code__ for function in skipped}, False
 
     def trace(frame: Any, event: str, _: object) -> Any:
         nonlocal is_skipped
