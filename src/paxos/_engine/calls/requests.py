@@ -5,7 +5,7 @@ commands delay neither heartbeats nor each other's replies.
 """
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from heapq import heapify, heappop, heappush
 from typing import Any, NamedTuple
 
@@ -420,17 +420,9 @@ class PendingRequests(WaitingClients):
             self._log_errors()
         # A follower may hold a retry of one of these commands. It leaves the answer to the leader.
         if self._commands and self.is_leading and isinstance(entry, Commands):
-            self._answer_commands(entry.commands, outcomes)
+            self.answered += self.send_outcomes(entry.commands, outcomes)
         if self._queries:
             self._answer_queries()
-
-    def _answer_commands(self, commands: Iterable[bytes], outcomes: Iterable[Outcome]) -> None:
-        replies = self._out.replies
-        earlier_replies = len(replies)
-        for request, outcome in zip(commands, outcomes, strict=True):
-            for client, number in self.pop(request):
-                replies.append((client, Answered(number, outcome)))
-        self.answered += len(replies) - earlier_replies
 
     def _answer_queries(self) -> None:
         if self._is_held:
