@@ -16,7 +16,7 @@ from divergence.trial_edits import MIGRATIONS, SAFE, SOURCES, UNSAFE, Edit
 from paxos import FaultError
 from paxos.cli import main
 from paxos.objects import with_objects
-from paxos.objects._node.combined import EmptyMachine
+from paxos.objects._node.empty_machine import EmptyMachine
 from paxos.runtime import create_backup
 from paxos.runtime._try_deploy.trial import try_deploy
 from paxos.state_machine import StateMachine

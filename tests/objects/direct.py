@@ -23,7 +23,8 @@ from paxos._engine.cluster.identity import NodeInfo
 from paxos._engine.pacing.defaults import DEFAULT_TIMEOUT
 from paxos.objects import ObjectCluster, UnknownOutcomeError, with_objects
 from paxos.objects._machine.machine import Objects
-from paxos.objects._node.combined import MARK, EmptyMachine
+from paxos.objects._node.combined import MARK
+from paxos.objects._node.empty_machine import EmptyMachine
 from paxos.runtime import Address, Cluster
 from paxos.state_machine._classes.application import Call
 from paxos.state_machine._fenced_calls import Fences, fence_call

@@ -19,7 +19,7 @@ from paxos._engine.storage.snapshot_taking import SnapshotTaking
 from paxos._engine.storage.storage_upkeep import is_partial
 from paxos.log.entries import Member
 from paxos.objects import with_objects
-from paxos.objects._node.combined import EmptyMachine
+from paxos.objects._node.empty_machine import EmptyMachine
 from paxos.runtime import (
     LogClient,
     OverloadedError,

@@ -16,7 +16,7 @@ from paxos import Timing
 from paxos._wire import rpc
 from paxos.log.events import Append
 from paxos.objects import with_objects
-from paxos.objects._node.combined import EmptyMachine
+from paxos.objects._node.empty_machine import EmptyMachine
 from paxos.runtime import LogClient, RefusedError, UnknownOutcomeError
 from paxos.runtime._try_deploy.trial import try_deploy
 from paxos.sqlite import SQLiteStateMachine

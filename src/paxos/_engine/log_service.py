@@ -109,7 +109,6 @@ from paxos._wire.rpc import (
     Unclear,
 )
 from paxos.errors import FaultError
-from paxos.heartbeat import NEVER
 from paxos.log.events import (
     Append,
     ChangeRefused,
@@ -161,6 +160,7 @@ from paxos.state_machine._replica.replica import Replica, level_of
 from paxos.state_machine._replica.snapshots import CHUNK_BYTES
 from paxos.state_machine._trust import Doubt
 from paxos.state_machine._types.versions import is_outdated, joined, knows, parts_of, requested
+from paxos.timing import NEVER
 
 MAX_WAITING = 8192
 """The default limit on pending commands and queries. Further ones are refused as overloaded."""

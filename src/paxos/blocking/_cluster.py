@@ -39,7 +39,7 @@ from paxos.objects._leases import locks, named_locks
 from paxos.objects._leases.handles import OnLost
 from paxos.objects._leases.lock_handle import HeldLock, Holding
 from paxos.objects._machine.records import Claim, LockInfo, ObjectInfo
-from paxos.objects._node.combined import EmptyMachine
+from paxos.objects._node.empty_machine import EmptyMachine
 from paxos.objects._transactions.driver import Attempt
 from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._message_network.network import MessageNetwork

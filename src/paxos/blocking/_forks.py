@@ -17,9 +17,9 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 from paxos.objects._client.cluster import ObjectCluster, _closing
-from paxos.objects._node.combined import MachineWithObjects
 from paxos.runtime._capacity.allocator import release_free_memory
 from paxos.runtime._client.log_client import LogClient
+lazy from paxos.objects._node.combined import MachineWithObjects
 
 
 @asynccontextmanager
@@ -51,7 +51,9 @@ def _free_objects(cluster: ObjectCluster) -> None:
     """Free the child's copy of the objects, which becomes private as the parent changes its own."""
     shared_node = cluster._shared_node
     server = cluster.server if shared_node is None else shared_node.server
-    machine = None if server is None else server.replica.machine
+    if server is None:
+        return
+    machine = server.replica.machine
     if isinstance(machine, MachineWithObjects):
         # The parent's thread may have stopped in any step, so bypass the undo log.
         dict[str, Any].clear(machine.objects.objects)

@@ -44,12 +44,12 @@ from typing import NamedTuple, Self
 from msgspec.structs import replace
 
 from paxos.errors import MisuseError
-from paxos.heartbeat import NEVER, Timing
 from paxos.immutable import Immutable
 from paxos.log.entries import Configuration
 from paxos.log.messages import MAX_READS, PrepareFrom
 from paxos.messages import NO_PROPOSAL, ProposalID
 from paxos.quorum import Quorums
+from paxos.timing import NEVER, Timing
 
 TIMEOUTS_TO_READ = 4
 """How many election timeouts a follower allows for a read: for the leader to confirm it, and then

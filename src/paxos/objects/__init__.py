@@ -23,10 +23,9 @@ Besides the errors that a method lists, any call on an object can raise these:
 - `DecodeError`, a `MisuseError`: a stored value was written with another definition of its type.
 """
 
+# A client needs no node, and the simulator no network code.
 from paxos.objects._leases.lock_handle import HeldLock, LockLostError, UnavailableError
 from paxos.objects._machine.records import Claim, LockInfo, ObjectInfo, QueueStats
-from paxos.objects._node.combined import with_objects
-from paxos.objects._node.ticking import ticking
 lazy from paxos.errors import FaultError, MisuseError, PaxosError
 
 # The simulator needs no network code.
@@ -38,6 +37,8 @@ lazy from paxos.objects._containers.sets import Set
 lazy from paxos.objects._leases.handles import AcquiredLock, ReceivedJob
 lazy from paxos.objects._leases.named_locks import Election, ReadWriteLock
 lazy from paxos.objects._mirror.mapping import Mirror
+lazy from paxos.objects._node.combined import with_objects
+lazy from paxos.objects._node.ticking import ticking
 lazy from paxos.objects._queues.job_list import JobInfo
 lazy from paxos.objects._queues.queues import Queue
 lazy from paxos.objects._values.decoding import DecodeError

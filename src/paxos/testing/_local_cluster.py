@@ -34,7 +34,7 @@ from paxos.objects._client.cluster import running_node
 from paxos.objects._client.contexts import block
 from paxos.objects._leases.locks import LEASE_DURATION
 from paxos.objects._machine.machine import Objects
-from paxos.objects._node.combined import EmptyMachine
+from paxos.objects._node.empty_machine import EmptyMachine
 from paxos.proof.sim.disk_state import Drawn
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 from paxos.quorum import Quorums

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from paxos._engine.divergence.observer import Observer
 from paxos.errors import FaultError
 from paxos.log.entries import Entry
-from paxos.objects._node.combined import EmptyMachine
+from paxos.objects._node.empty_machine import EmptyMachine
 from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._calls.journals import incidents_of
 from paxos.state_machine._calls.sessions import Outcome

@@ -9,7 +9,8 @@ import pytest
 from paxos.errors import MisuseError
 from paxos.log.entries import Commands
 from paxos.objects._machine.machine import Objects
-from paxos.objects._node.combined import MARK, EmptyMachine, with_objects
+from paxos.objects._node.combined import MARK, with_objects
+from paxos.objects._node.empty_machine import EmptyMachine
 from paxos.proof.sim.log.key_value import KeyValueMachine
 from paxos.state_machine import TypedStateMachine, UnknownCommandError, command
 from paxos.state_machine._calls.sessions import ActivateVersion, encode_request

@@ -18,7 +18,8 @@ from paxos.durable.disk import Directory, real_disk
 from paxos.errors import FaultError, MisuseError
 from paxos.objects import connect
 from paxos.objects._machine.machine import Objects
-from paxos.objects._node.combined import EmptyMachine, MachineWithObjects, with_objects
+from paxos.objects._node.combined import MachineWithObjects, with_objects
+from paxos.objects._node.empty_machine import EmptyMachine
 from paxos.runtime import (
     LogServer,
     UnreachableError,

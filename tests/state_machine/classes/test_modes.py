@@ -13,7 +13,7 @@ from paxos.errors import FaultError, MisuseError
 from paxos.log.entries import Commands
 from paxos.objects import with_objects
 from paxos.objects._machine.machine import Objects
-from paxos.objects._node.combined import EmptyMachine
+from paxos.objects._node.empty_machine import EmptyMachine
 from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import (
     Outbox,

@@ -21,7 +21,7 @@ from paxos._wire import rpc
 from paxos._wire.grants import Grant
 from paxos._wire.handshakes import AnyHandshake, LogClientHandshake
 from paxos.codec._decision import MalformedError
-from paxos.heartbeat import NEVER
+from paxos.timing import NEVER
 
 ACTIVE_PERIOD = 5.0
 """Seconds for which an idle client counts as active. Holders renew more often than that."""

@@ -11,7 +11,6 @@ from paxos._engine.storage.classic_copy import is_unsaved
 from paxos._engine.storage.snapshot_taking import SnapshotTaking
 from paxos._wire.peers import AskConversion, ConversionMessage, ConversionReport
 from paxos.errors import FaultError
-from paxos.heartbeat import NEVER
 from paxos.log.events import Append
 from paxos.log.log_node import LogMachine
 from paxos.messages import NO_PROPOSAL
@@ -25,6 +24,7 @@ from paxos.state_machine._classes.mode import Mode
 from paxos.state_machine._once.recorded import recorded_of
 from paxos.state_machine._once.switch import is_own_active
 from paxos.state_machine._replica.replica import RESTORED_FROM, executor_of
+from paxos.timing import NEVER
 
 Stage: TypeAlias = Literal["classic", "converting", "converted", "once"]
 """A converted node has a sealed state in its snapshot. "once" means that there was no boundary."""

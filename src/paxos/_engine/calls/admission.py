@@ -23,8 +23,8 @@ from paxos._engine.events import Client
 from paxos._engine.pacing.delay_window import REQUEST_COST, DelayWindow
 from paxos._engine.replication.link import MIN_RATE
 from paxos._wire.rpc import LogReply, Submit
-from paxos.heartbeat import NEVER
 from paxos.immutable import Immutable
+from paxos.timing import NEVER
 
 TARGET_DELAY: Final = 0.25
 """The queueing delay, in seconds, that proposed commands may cause. Urgent ones wait this long."""

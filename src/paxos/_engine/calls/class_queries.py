@@ -29,7 +29,6 @@ from paxos._wire.rpc import (
     Poll,
 )
 from paxos.errors import MisuseError
-from paxos.heartbeat import NEVER
 from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._calls.sessions import Outcome, Verdict
 from paxos.state_machine._errors import MachineError
@@ -39,6 +38,7 @@ from paxos.state_machine._once.recorded import Recorded, recorded_of
 from paxos.state_machine._operator.calls import READ_HEAD
 from paxos.state_machine._replica.replica import Replica
 from paxos.state_machine._types.versions import OBJECTS_MARK
+from paxos.timing import NEVER
 
 MAX_BATCH: Final = 128
 """How many queries a job takes at most."""

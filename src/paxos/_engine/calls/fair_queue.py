@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from paxos._engine.events import Client
 from paxos._wire.rpc import numbers_from
-from paxos.heartbeat import NEVER
+from paxos.timing import NEVER
 
 STANDING_QUEUE_DELAY: Final = 0.5
 """A client whose oldest item has waited this many seconds sends more than its share."""

@@ -15,6 +15,9 @@ entry. Polls with the same query share its result, and one step of the event loo
 limited number of polls.
 """
 
+# Clients do not need these. The lab imports this file, so it cannot say `lazy`.
+__lazy_modules__ = ["paxos._engine.events"]
+
 from abc import ABC, abstractmethod
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Collection
@@ -40,8 +43,8 @@ from paxos._wire.rpc import (
     Unchanged,
     numbers_from,
 )
-from paxos.heartbeat import NEVER
 from paxos.state_machine._calls.sessions import Outcome, Verdict
+from paxos.timing import NEVER
 
 LONG_POLL_TIMEOUTS: Final = 1.5
 """The duration of a short poll, in election timeouts. Clients give up on nodes that stay silent."""
@@ -144,7 +147,7 @@ class Touched:
 class Query(NamedTuple):
     """A pending query."""
 
-    client: Client
+    client: "Client"  # noqa: UP037 - `NamedTuple` would evaluate it, and so import it
     number: int
     payload: bytes
     call: Poll | AskAppliedBelow | None = None

@@ -18,7 +18,7 @@ short one.
 from typing import Final
 
 from paxos._wire.rpc import Poll
-from paxos.heartbeat import NEVER
+from paxos.timing import NEVER
 
 TIMEOUT_PER_POLL: Final = 0.02
 """The seconds that each pending poll adds. A node then ends about 50 idle polls per second."""

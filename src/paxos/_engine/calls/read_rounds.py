@@ -11,9 +11,9 @@ from paxos._engine.calls.long_poll import Query, Topics
 from paxos._engine.calls.requests import Batcher, PendingRequests
 from paxos._engine.events import Client
 from paxos._wire.rpc import Poll
-from paxos.heartbeat import NEVER
 from paxos.log.events import Read
 from paxos.log.reads import TIMEOUTS_TO_READ
+from paxos.timing import NEVER
 
 
 class _Round(NamedTuple):

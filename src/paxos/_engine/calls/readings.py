@@ -11,7 +11,6 @@ from msgspec import msgpack
 from paxos._engine.calls.long_poll import Query
 from paxos._wire.rpc import Answered
 from paxos.errors import MisuseError
-from paxos.heartbeat import NEVER
 from paxos.state_machine._calls.sessions import WHOLE_RESULTS, answered
 from paxos.state_machine._errors import CommandError, words
 from paxos.state_machine._once.recorded import Recorded
@@ -19,6 +18,7 @@ from paxos.state_machine._operator.calls import HAS_DATABASE, Page, ReadPage, de
 from paxos.state_machine._operator.listing import PAGE_LENGTH, pages_of
 from paxos.state_machine._tree.nodes import LEAF_BYTES, Root
 from paxos.state_machine._tree.tree import Shared
+from paxos.timing import NEVER
 
 MAX_READINGS: Final = 8
 """Each keeps old values in memory. A further one ends the one that has waited longest."""

@@ -27,7 +27,6 @@ from paxos._wire.rpc import (
     Poll,
     numbers_from,
 )
-from paxos.heartbeat import NEVER
 from paxos.log.entries import Commands, Entry
 from paxos.state_machine._calls.journals import incidents_of
 from paxos.state_machine._calls.sessions import Outcome, Sessions
@@ -36,6 +35,7 @@ from paxos.state_machine._inspection.logged_calls import name_of_call
 from paxos.state_machine._privacy import for_log
 from paxos.state_machine._replica.executor import SlowCommandError
 from paxos.state_machine._replica.replica import Replica, executor_of
+from paxos.timing import NEVER
 
 MAX_BATCH_DELAY = 0.004
 """The maximum seconds that a request waits for its batch to fill. A lone client never waits."""

@@ -6,10 +6,10 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from paxos._engine.capacity.headroom import DISK, MEMORY, SMALL_STATE, Free, Headroom
-from paxos.heartbeat import NEVER
 from paxos.state_machine._calls.composite import Usage
 from paxos.state_machine._database.storage import JOURNAL_BYTES, Space
 from paxos.store._snapshot_info import MIN_LOG_BYTES, SnapshotInfo
+from paxos.timing import NEVER
 
 MAX_BUFFER_BYTES: Final = 32 << 20
 """The allowance for unsaved votes and messages is half of the state, but at most this much."""

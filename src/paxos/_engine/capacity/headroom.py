@@ -10,8 +10,8 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 
 from paxos._wire.peers import HeadroomReport
-from paxos.heartbeat import NEVER
 from paxos.messages import Number
+from paxos.timing import NEVER
 
 SMALL_STATE: Final = 8 << 20
 """A smaller state may always grow: it is not what endangers a node, and refusals would not help."""

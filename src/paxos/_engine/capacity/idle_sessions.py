@@ -5,13 +5,13 @@ A client that was merely idle opens a new session, as it does after an eviction.
 
 from typing import Final
 
-from paxos.heartbeat import NEVER
 from paxos.state_machine._calls.sessions import (
     CachedResults,
     CloseSession,
     Sessions,
     encode_request,
 )
+from paxos.timing import NEVER
 
 IDLE_TIME: Final = 30.0
 """Seconds without a command after which a session may be closed. By then, retries have ended."""

@@ -16,11 +16,11 @@ from paxos._engine.events import FilesChanged, Outputs, StoreView
 from paxos._engine.leadership.leader_transfer import LeaderTransfer
 from paxos._engine.replication.catch_up import CatchUp
 from paxos._engine.storage.storage_upkeep import is_partial
-from paxos.heartbeat import NEVER
 from paxos.log.events import Append
 from paxos.log.log_node import LogMachine
 from paxos.state_machine._disk.stored import rows_of
 from paxos.store._disk_tasks import DiskTask
+from paxos.timing import NEVER
 
 if TYPE_CHECKING:
     from paxos.store._archive import Archive

@@ -48,7 +48,6 @@ from paxos._wire.rpc import (
     Unclear,
     numbers_from,
 )
-from paxos.heartbeat import NEVER
 from paxos.messages import MAX_NUMBER
 from paxos.state_machine._calls.sessions import (
     DEFAULT_LIMITS,
@@ -61,6 +60,7 @@ from paxos.state_machine._calls.sessions import (
     encode_request,
 )
 from paxos.state_machine._levels import LEVEL_2
+from paxos.timing import NEVER
 
 if TYPE_CHECKING:
     from random import Random

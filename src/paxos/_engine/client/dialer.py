@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from paxos._engine.client.address_book import AddressBook
 from paxos._wire.rpc import LogStatus
-from paxos.heartbeat import NEVER
+from paxos.timing import NEVER
 
 if TYPE_CHECKING:
     from random import Random

@@ -9,7 +9,7 @@ from typing import Final
 
 from paxos._engine.pacing.defaults import DEFAULT_QUERY_SECONDS, SILENCE_TIMEOUTS
 from paxos._engine.pacing.timeouts import for_round_trip
-from paxos.heartbeat import NEVER
+from paxos.timing import NEVER
 
 MAX_GROWTH: Final = 4
 """The maximum factor by which the timeout for an unresponsive node grows."""

@@ -14,8 +14,8 @@ from msgspec import Struct
 
 from paxos._engine.pacing.delay_window import REQUEST_COST, DelayWindow
 from paxos._wire.rpc import Ask, LogCall, LogReply, Poll
-from paxos.heartbeat import NEVER
 from paxos.state_machine._calls.sessions import SessionClient
+from paxos.timing import NEVER
 
 TARGET_DELAY: Final = 0.5
 """The queueing delay, in seconds, that a lane allows. It is below what a leader refuses."""

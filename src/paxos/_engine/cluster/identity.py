@@ -4,6 +4,9 @@ The first leader of a new cluster writes an `Origin` into the log, before any co
 has none derives its cluster ID from its name.
 """
 
+# Clients do not need these. The lab imports this file, so it cannot say `lazy`.
+__lazy_modules__ = ["paxos.log.events"]
+
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from functools import partial

@@ -9,12 +9,12 @@ the last announcement, which shows that all have run the new release at the same
 from collections.abc import Collection
 from typing import Any, Final
 
-from paxos.heartbeat import NEVER
 from paxos.log.events import Append
 from paxos.log.log_node import LogMachine
 from paxos.state_machine._calls.sessions import switch_request
 from paxos.state_machine._levels import LEVEL_1
 from paxos.state_machine._replica.replica import Replica, level_of, supported_level_of
+from paxos.timing import NEVER
 
 PROPOSE_INTERVAL: Final = 1.0
 """Seconds after which the switch is proposed again, in case the log has refused it."""

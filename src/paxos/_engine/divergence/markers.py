@@ -15,13 +15,13 @@ from paxos._engine.divergence.first_run import Sample
 from paxos._engine.divergence.observer import Observer
 from paxos._engine.divergence.world import MonitorWorld
 from paxos._engine.log_service import LogService
-from paxos.heartbeat import NEVER
 from paxos.state_machine._disk.stored import is_ahead, is_export_late
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._inspection.checksums import Checksummer
 from paxos.state_machine._privacy import for_log
 from paxos.state_machine._replica.replica import Replica, read_state, reads_beside_snapshots
 from paxos.state_machine._replica.snapshots import SnapshotStream
+from paxos.timing import NEVER
 
 FIRST_DELAY: Final = 2.0
 MAX_DELAY: Final = 3600.0

@@ -31,13 +31,13 @@ from paxos._engine.divergence.scans import Scans
 from paxos._engine.divergence.world import MonitorWorld
 from paxos._engine.log_service import LogService
 from paxos._wire.peers import Digests
-from paxos.heartbeat import NEVER
 from paxos.log.entries import Entry
 from paxos.state_machine._disk.stored import durable_receipts, has_uncommitted_rows
 from paxos.state_machine._inspection.logged_calls import names_in
 from paxos.state_machine._replica.replica import is_at_rest
 from paxos.state_machine._replica.snapshots import MAX_COMPARED
 from paxos.state_machine._trust import Doubt
+from paxos.timing import NEVER
 
 CHECK_DELAY: Final = 1.0
 """Seconds from a change to the next comparison. Without another entry by then, writes have paused.

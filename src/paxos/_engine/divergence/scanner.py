@@ -4,11 +4,11 @@ from collections.abc import Collection, Iterator
 from typing import Any, Final
 
 from paxos._engine.divergence.first_run import Sample
-from paxos.heartbeat import NEVER
 from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._disk.stored import durable_receipts, is_ahead, is_export_late
 from paxos.state_machine._inspection.checksums import Checksummer
 from paxos.state_machine._replica.replica import Replica
+from paxos.timing import NEVER
 
 MIN_STRIDE: Final = 1 << 14
 BYTES_PER_SLOT: Final = 1024

@@ -15,12 +15,12 @@ from paxos._engine.events import Note, Outputs
 from paxos._engine.leadership.leader_transfer import LeaderTransfer
 from paxos._engine.pacing.budget import SLICE, Clock
 from paxos.errors import FaultError, MisuseError
-from paxos.heartbeat import NEVER
 from paxos.state_machine._evaluation.gaps import doubtful_attributes
 from paxos.state_machine._evaluation.layout import Layout
 from paxos.state_machine._evaluation.readability import search
 from paxos.state_machine._once.recorded import Recorded, recorded_of
 from paxos.state_machine._replica.replica import Replica
+from paxos.timing import NEVER
 
 STEPS: Final = 64
 PAUSE: Final = 0.002

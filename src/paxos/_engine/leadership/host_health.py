@@ -11,9 +11,9 @@ from paxos._engine.events import Note, Outputs, ReportedUnreachable
 from paxos._engine.leadership.leader_transfer import LeaderTransfer
 from paxos._engine.pacing.timeouts import stretched
 from paxos.errors import FaultError
-from paxos.heartbeat import NEVER
 from paxos.log.log_node import LogMachine
 from paxos.messages import NO_PROPOSAL, ProposalID
+from paxos.timing import NEVER
 
 RECOVERY_TIME: Final = 3.0
 """Seconds without a failure after which a host counts as healthy."""

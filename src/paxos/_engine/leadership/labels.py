@@ -3,7 +3,6 @@
 from typing import Final
 
 from paxos._engine.pacing.budget import Clock
-from paxos.heartbeat import NEVER
 from paxos.state_machine._calls.sessions import (
     DEFAULT_LIMITS,
     CallerName,
@@ -14,6 +13,7 @@ from paxos.state_machine._calls.sessions import (
     encode_request,
 )
 from paxos.state_machine._levels import LEVEL_2
+from paxos.timing import NEVER
 
 STAMP_INTERVAL: Final = 0.1
 """Seconds for which further batches share the time of an earlier one."""

@@ -2,10 +2,10 @@
 
 from collections.abc import Collection, Container
 
-from paxos.heartbeat import NEVER
 from paxos.log.events import Transfer
 from paxos.log.log_node import LogMachine
 from paxos.messages import NO_PROPOSAL, ProposalID
+from paxos.timing import NEVER
 
 MAX_SUCCESSORS = 3
 """How many members a stopping leader asks to take over. Out of five, two may be down."""

@@ -5,9 +5,9 @@ from typing import Final
 
 from paxos._engine.events import Client, Note, Outputs, UserCodeError
 from paxos.errors import MisuseError
-from paxos.heartbeat import NEVER
 from paxos.state_machine._errors import CommandError, line_of, words
 from paxos.state_machine._privacy import stand_in, without_message
+from paxos.timing import NEVER
 
 PERIOD: Final = 60.0
 """Seconds for which an error of one class, from one line, is not logged again."""

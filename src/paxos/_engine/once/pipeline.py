@@ -27,7 +27,6 @@ from paxos._engine.reports.stats import Stats
 from paxos._engine.storage.activations import Activations
 from paxos._wire.reports import RunningMigration
 from paxos._wire.rpc import ClusterFull, Declined, LogReply, Submit, Unclear
-from paxos.heartbeat import NEVER
 from paxos.log.log_node import LogMachine
 from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._calls.sessions import (
@@ -55,6 +54,7 @@ from paxos.state_machine._once.records import (
     NewCluster,
 )
 from paxos.state_machine._replica.replica import executor_of
+from paxos.timing import NEVER
 
 MAX_TIMERS: Final = 256
 """How many timers a job takes. The next ones wait until these are applied."""

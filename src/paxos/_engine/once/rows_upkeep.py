@@ -5,11 +5,11 @@ from typing import Final, override
 
 from paxos._engine.calls.requests import PendingRequests
 from paxos._engine.events import CodeJob, Outputs
-from paxos.heartbeat import NEVER
 from paxos.state_machine._database.rows import Rows
 from paxos.state_machine._disk.stored import rows_of
 from paxos.state_machine._replica.replica import executor_of
 from paxos.state_machine._trust import Doubt
+from paxos.timing import NEVER
 
 COMMIT_DELAY: Final = 0.05
 """Seconds for which chosen steps wait for others, unless a query needs them."""

@@ -11,7 +11,6 @@ from paxos._engine.once.chain import Chain, Proposed
 from paxos._engine.once.evaluate import OUT_OF_MEMORY, Evaluate, Run, Task, failed_run
 from paxos._engine.reports.calls import CallStats
 from paxos.errors import MisuseError
-from paxos.heartbeat import NEVER
 from paxos.messages import NO_PROPOSAL, ProposalID
 from paxos.state_machine._calls.sessions import Outcome, RecordPart, StepID, Verdict
 from paxos.state_machine._errors import MachineError, words
@@ -19,6 +18,7 @@ from paxos.state_machine._inspection.logged_calls import name_of_call
 from paxos.state_machine._once.applier import StepOutcomes
 from paxos.state_machine._once.recorded import Recorded
 from paxos.state_machine._once.records import Migration, NewCluster, RecordStep, step_after
+from paxos.timing import NEVER
 
 OVERTIME: Final = 0.1
 """Seconds between two looks at an overdue job that is between two commands."""

@@ -11,7 +11,7 @@ handles at least F / r per second. The window is what it handles within the allo
 
 from typing import Final
 
-from paxos.heartbeat import NEVER
+from paxos.timing import NEVER
 
 REVIEW_INTERVAL: Final = 2.0
 """Seconds after which a window that is not used shrinks, because its measurements are outdated."""

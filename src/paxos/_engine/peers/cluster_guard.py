@@ -20,10 +20,9 @@ from paxos._engine.peers.rules import (
     describe_cluster,
     relation_of,
 )
-from paxos.heartbeat import NEVER
 from paxos.log.entries import is_joiner
 from paxos.messages import NO_PROPOSAL
-from paxos.timing import Timing
+from paxos.timing import NEVER, Timing
 
 STATUS_LIFETIME: Final = 5.0
 """Seconds for which a status describes a peer."""

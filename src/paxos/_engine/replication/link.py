@@ -21,12 +21,11 @@ from paxos._engine.pacing.delay_window import DelayWindow
 from paxos._engine.pacing.timeouts import for_round_trip, stretched
 from paxos._wire.peers import Piece
 from paxos.codec._decision import MalformedError
-from paxos.heartbeat import NEVER, Timing
 from paxos.immutable import Immutable
 from paxos.log.entries import Commands, Limits
 from paxos.log.messages import AcceptedIn, AcceptIn, ChosenBelow, Decisions, PromiseFrom
 from paxos.messages import Accept, Accepted, Chosen, Promise, Request
-from paxos.timing import SMALL_PERSIST_BYTES, allowance_for_size
+from paxos.timing import NEVER, SMALL_PERSIST_BYTES, Timing, allowance_for_size
 
 ENVELOPE: Final = b"\0"
 PART: Final = b"\1"

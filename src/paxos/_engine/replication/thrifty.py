@@ -18,11 +18,11 @@ from typing import Any, TypeAlias
 from msgspec.structs import replace
 
 from paxos._engine.calls.long_poll import LONG_POLL_TIMEOUTS
-from paxos.heartbeat import NEVER
 from paxos.log.log import Log
 from paxos.log.log_node import LogNode
 from paxos.log.messages import AcceptedIn, AcceptIn, AskToRead, ChosenBelow, Confirm, Decisions
 from paxos.messages import Envelope
+from paxos.timing import NEVER
 
 DELAY = 0.025
 """The longest that a server delays a message, in seconds.

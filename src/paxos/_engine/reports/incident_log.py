@@ -7,7 +7,6 @@ A handler of the application may take milliseconds for each error, and blocks th
 from typing import Final
 
 from paxos._engine.events import Note, Outputs
-from paxos.heartbeat import NEVER
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._incidents import (
     FailedTimer,
@@ -17,6 +16,7 @@ from paxos.state_machine._incidents import (
     Incidents,
     describe_failed,
 )
+from paxos.timing import NEVER
 
 NAMED_TIMERS: Final = 5
 """How many kept timers get a record of their own in each `PERIOD`."""

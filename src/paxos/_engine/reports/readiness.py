@@ -7,8 +7,8 @@ election timeout ago.
 from collections import deque
 from typing import Any
 
-from paxos.heartbeat import NEVER
 from paxos.log.log_node import LogNode
+from paxos.timing import NEVER
 
 SAMPLES = 8
 """The number of reports kept per election timeout."""

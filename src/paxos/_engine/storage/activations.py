@@ -12,13 +12,13 @@ from typing import Any, Final
 from paxos._engine.events import Client, Outputs
 from paxos._wire.protocol import MAX_REASON_LENGTH
 from paxos._wire.rpc import AskToActivate, Done, LogReply, Migrating, MigrationFailed, Overloaded
-from paxos.heartbeat import NEVER
 from paxos.state_machine._calls.composite import own_machine
 from paxos.state_machine._calls.sessions import ActivateVersion, AddClass, encode_request
 from paxos.state_machine._disk.migrations import migrated_version
 from paxos.state_machine._once.switch import is_own_active
 from paxos.state_machine._replica.replica import Replica, executor_of
 from paxos.state_machine._types.versions import added_of, parts_of
+from paxos.timing import NEVER
 
 MAX_ACTIVATIONS: Final = 16
 """How many may wait, and how many results are kept for resent requests."""

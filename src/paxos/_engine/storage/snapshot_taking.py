@@ -9,7 +9,6 @@ from paxos._engine.events import Note, StoreView
 from paxos._engine.storage.classic_copy import KeepClassicState, is_unsaved
 from paxos._engine.storage.disk_procedures import REFUSALS, Procedures, Steps
 from paxos._engine.storage.storage_upkeep import AwaitRows, StorageUpkeep
-from paxos.heartbeat import NEVER
 from paxos.log.entries import NO_CONFIGURATIONS
 from paxos.log.slots import LogState
 from paxos.state_machine._calls.composite import Composite
@@ -21,6 +20,7 @@ from paxos.state_machine._trust import Doubt
 from paxos.store._disk_tasks import AddChunk, BeginSnapshot, DiskTask, DropSnapshot, FinishSnapshot
 from paxos.store._snapshot_info import SnapshotInfo, max_log_bytes
 from paxos.store._task_results import TaskRefusedError
+from paxos.timing import NEVER
 
 if TYPE_CHECKING:
     from paxos.store._archive import Archive

@@ -8,7 +8,6 @@ from collections.abc import Generator
 from typing import TYPE_CHECKING, Any, Final
 
 from paxos._engine.calls.requests import PendingRequests
-from paxos.heartbeat import NEVER
 from paxos.state_machine._database.rows import Rows
 from paxos.state_machine._database.storage import Storage
 from paxos.state_machine._disk.receipts import Receipts
@@ -17,6 +16,7 @@ from paxos.state_machine._replica.snapshots import decode_description
 from paxos.store._disk_tasks import DiskTask
 from paxos.store._snapshot_info import SnapshotInfo
 from paxos.store._task_results import TaskRefusedError
+from paxos.timing import NEVER
 
 if TYPE_CHECKING:
     from paxos.store._archive import Archive

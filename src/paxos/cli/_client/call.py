@@ -15,7 +15,7 @@ from paxos.cli._shell.output import FAILED, OK, Answer, Output, encode_json, wri
 from paxos.errors import MisuseError
 from paxos.objects._client.client import ObjectClient
 from paxos.objects._client.deadlines import now, time_for_request
-from paxos.objects._node.combined import EmptyMachine
+from paxos.objects._node.empty_machine import EmptyMachine
 from paxos.runtime import Cluster, LogClient
 from paxos.state_machine._classes.application import (
     AnyMethod,

@@ -10,7 +10,8 @@ from paxos.cli._shell.output import Output
 from paxos.cli._shell.temporary import temporary_files
 from paxos.errors import MisuseError
 from paxos.log.entries import NO_CONFIGURATIONS, Commands
-from paxos.objects._node.combined import EmptyMachine, with_objects
+from paxos.objects._node.combined import with_objects
+from paxos.objects._node.empty_machine import EmptyMachine
 from paxos.runtime._backup.conversion import starts_with_records
 from paxos.runtime._backup.create import limits_of, machine_in, read_directory
 from paxos.runtime._backup.format import BackupChunks, read_backup

@@ -40,7 +40,8 @@ from paxos.state_machine._database.storage import STORAGE_DIR
 from paxos.state_machine._once.switch import missing_class
 from paxos.state_machine._replica.replica import Make
 from paxos.state_machine._types.versions import version_text
-lazy from paxos.objects._node.combined import EmptyMachine, with_objects
+lazy from paxos.objects._node.combined import with_objects
+lazy from paxos.objects._node.empty_machine import EmptyMachine
 lazy from paxos.sqlite._node.missing_class import MissingDatabaseClass
 
 

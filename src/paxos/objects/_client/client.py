@@ -36,7 +36,7 @@ from paxos.objects._leases.lock_handle import Holding
 from paxos.objects._leases.locks import LEASE_DURATION, Locks
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.records import RawChange, Watched
-from paxos.objects._node.combined import MARK, EmptyMachine, MachineWithObjects
+from paxos.objects._node.empty_machine import EmptyMachine
 from paxos.objects._values.past_reads import PastReads
 from paxos.objects._waiting.waits import Waits
 from paxos.objects._waiting.watch import ChangePoller
@@ -53,7 +53,8 @@ from paxos.runtime._errors import (
 from paxos.state_machine._calls.sessions import RequestError
 from paxos.state_machine._classes.application import Call, TypedStateMachine
 from paxos.state_machine._errors import UnknownCommandError
-from paxos.state_machine._types.versions import version_of
+from paxos.state_machine._types.versions import OBJECTS_MARK, version_of
+lazy from paxos.objects._node.combined import MachineWithObjects
 lazy from paxos.state_machine._once.reading import read_machine
 
 RETRY_DELAY = 0.1
@@ -310,7 +311,7 @@ class ObjectClient:
             self.check_size(guarded)
         else:
             self.check_size(_guarded(sized_as, holding))
-        payload = MARK + guarded.payload
+        payload = OBJECTS_MARK + guarded.payload
         if timeout is None:
             if self._awaits_leader:
                 timeout = await self.call_timeout()
@@ -471,7 +472,7 @@ class ObjectClient:
 
         :meta private:
         """
-        return len(MARK) + len(call.payload) <= self._settings.value_bytes
+        return len(OBJECTS_MARK) + len(call.payload) <= self._settings.value_bytes
 
     async def read[R](self, call: Call[R], *, stale: bool = False) -> R:
         """Run a query of `Objects`. A stale read uses the node in this process, if any.
@@ -480,7 +481,7 @@ class ObjectClient:
         """
         self.check_size(call)  # before any wait for a leader
         timeout = shared_timeout(self.timeout) if stale else await self.call_timeout()
-        query = MARK + call.payload
+        query = OBJECTS_MARK + call.payload
         if stale and self.server is not None and not _why_unreadable(self.server):
             outcome = self.server.replica.query(query)
             return call.decode(outcome.value())
@@ -498,7 +499,7 @@ class ObjectClient:
 
         :meta private:
         """
-        query = MARK + call.payload
+        query = OBJECTS_MARK + call.payload
         timeout = max(POLL_TIMEOUT, await self.call_timeout())
         try:
             return await self.client.ask_when_changed(query, known, timeout=timeout)
@@ -515,14 +516,14 @@ class ObjectClient:
         :meta private:
         """
         self.check_size(call)
-        return Call(call.name, call.kind, MARK + call.payload, call.answers)
+        return Call(call.name, call.kind, OBJECTS_MARK + call.payload, call.answers)
 
     def check_size(self, call: Call[Any]) -> None:
         """Raise `MisuseError` if this call of `Objects` is too large.
 
         :meta private:
         """
-        size = len(call.payload) + len(MARK)
+        size = len(call.payload) + len(OBJECTS_MARK)
         limit = self._settings.value_bytes
         if size <= limit:
             return

@@ -36,7 +36,7 @@ from paxos.objects._leases.named_locks import Election, ReadWriteLock
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.records import Claim, Contender, LockInfo, ObjectInfo, semaphore_of
 from paxos.objects._machine.state import LARGEST
-from paxos.objects._node.combined import EmptyMachine, with_objects
+from paxos.objects._node.empty_machine import EmptyMachine
 from paxos.objects._queues.queues import Queue, QueueOptions, receive_from, receive_many_from
 from paxos.objects._transactions.driver import Attempt
 from paxos.runtime._client.log_client import LogClient
@@ -59,6 +59,7 @@ from paxos.state_machine._errors import shown
 from paxos.state_machine._types.cached import cached_property
 from paxos.state_machine._types.durations import milliseconds
 from paxos.state_machine._types.serializers import Timeout, check_seconds
+lazy from paxos.objects._node.combined import with_objects
 lazy from paxos.runtime._bootstrap import first_start
 lazy from paxos.runtime._data_dir.inspect import holds_log
 lazy from paxos.runtime._server.node_check import (

@@ -7,12 +7,12 @@ from functools import wraps
 from typing import Any, Final, Protocol, cast
 
 from paxos._engine.pacing.timeouts import IdleTimeout
-from paxos.heartbeat import NEVER
 from paxos.objects._leases.lock_handle import UnavailableError
 from paxos.runtime._client.client_driver import TIMER_RESOLUTION, answer_timeout, silence_deadline
 from paxos.runtime._client.inquiries import ONE_TRY_TIMEOUT
 from paxos.runtime._client.log_client import LogClient
 from paxos.runtime._errors import UnreachableError
+from paxos.timing import NEVER
 
 CONFIRM_TIMEOUT: Final = 1.0
 """How many seconds past its timeout a waiter waits for the cluster, on a fast network."""

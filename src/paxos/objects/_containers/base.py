@@ -17,7 +17,6 @@ from paxos.objects._containers.protocols import NoOperators
 from paxos.objects._leases.lock_handle import Holding
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.records import Page, Watched
-from paxos.objects._node.combined import MARK
 from paxos.objects._transactions.driver import Attempt
 from paxos.objects._values.key_classes import why_keys_are_missed
 from paxos.objects._values.limits import HEADER_BYTES, check_name
@@ -35,6 +34,7 @@ from paxos.objects._waiting.reader import (
 from paxos.state_machine._classes.application import Call
 from paxos.state_machine._types.cached import cached_property
 from paxos.state_machine._types.serializers import Timeout, check_seconds
+from paxos.state_machine._types.versions import OBJECTS_MARK
 
 Prefix = str | bytes | None
 
@@ -214,7 +214,7 @@ class SharedObject(Named, NoOperators):
     def _room_in(self, call: Call[Any]) -> int:
         """Return by how many bytes this call may grow."""
         limit = self._cluster._settings.value_bytes  # pyright: ignore[reportPrivateUsage] - same package
-        return limit - len(MARK + call.payload)
+        return limit - len(OBJECTS_MARK + call.payload)
 
     async def _time_left(self, key: bytes) -> float | None:
         call = Objects.time_left.call(self._name, self.kind, key)

@@ -12,11 +12,11 @@ from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
 
-from paxos.heartbeat import NEVER
 from paxos.objects._leases.pending_call import RETRY_DELAY, PendingCall, Refusal
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import fingerprint
 from paxos.state_machine._classes.application import Call
+from paxos.timing import NEVER
 
 MAX_PUTS: Final = 500
 """How many writes of ephemeral keys may be in flight, for example under a new lease."""

@@ -14,7 +14,6 @@ from inspect import isawaitable
 from typing import Any, Final
 
 from paxos.errors import MisuseError
-from paxos.heartbeat import NEVER
 from paxos.objects._client.deadlines import (
     deadline_after,
     give_up_time,
@@ -29,6 +28,7 @@ from paxos.objects._leases.lease_driver import CallSender, LeaseDriver
 from paxos.objects._leases.lease_requests import BatchRequest, ClaimState, LockRequest
 from paxos.objects._leases.lock_handle import HeldLock, LockLostError, UnavailableError
 from paxos.runtime._errors import OverloadedError
+from paxos.timing import NEVER
 
 GRACE: Final = 2.0
 """The minimum seconds between a client giving up its locks and their expiry in the log."""

@@ -22,13 +22,13 @@ from typing import Any, ClassVar, Final, TypeAlias
 
 from paxos._engine.client.operations import Priority
 from paxos._history.objects import KEEPS_REWRITTEN
-from paxos.heartbeat import NEVER
 from paxos.objects._leases.ephemeral_keys import EphemeralKeys
 from paxos.objects._leases.lease_requests import BatchRequest, ClaimState, LockRequest, Release
 from paxos.objects._leases.pending_call import RETRY_DELAY, PendingCall, Refusal
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.records import PLAIN, Batch, Retry, Terms
 from paxos.state_machine._classes.application import Call
+from paxos.timing import NEVER
 
 MARGIN: Final = 1.2
 """The factor by which a lease lasts longer in the log than in the client. This gives a cancelled

@@ -8,7 +8,6 @@ from typing import Any, Final, Protocol
 
 from paxos._engine.pacing.timeouts import IdleTimeout
 from paxos.errors import FaultError, MisuseError, PaxosError
-from paxos.heartbeat import NEVER
 from paxos.objects._client.deadlines import OneTry, deadline_after, give_up_time, moving_timeout
 from paxos.objects._leases.ephemeral_keys import KeyInObject, KeyWrite, Overwrite
 from paxos.objects._leases.lease_client import MAX_FINISHED, LeaseClient, priority_of
@@ -16,7 +15,6 @@ from paxos.objects._leases.lock_handle import Holding
 from paxos.objects._leases.pending_call import RETRY_DELAY, PendingCall, Refusal
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import LARGEST
-from paxos.objects._node.combined import MARK
 from paxos.runtime._client.client_driver import answer_timeout, has_switched_formats
 from paxos.runtime._client.inquiries import ONE_TRY_TIMEOUT
 from paxos.runtime._client.log_client import LogClient
@@ -28,6 +26,8 @@ from paxos.runtime._errors import (
 )
 from paxos.state_machine._calls.sessions import RequestError
 from paxos.state_machine._classes.application import Call
+from paxos.state_machine._types.versions import OBJECTS_MARK
+from paxos.timing import NEVER
 
 IDENTIFY_TIMEOUT: Final = 0.5
 """Seconds to wait for the log to record the host and process ID before a block starts."""
@@ -365,7 +365,9 @@ class LeaseDriver:
             timeout = answer_timeout(cluster.client, IDENTIFY_TIMEOUT)
             return await cluster.change(call, holding=False, timeout=timeout)
         if call.name in CHECKED_EARLIER:
-            return call.decode(await cluster.client.submit(MARK + call.payload, cluster.timeout))
+            return call.decode(
+                await cluster.client.submit(OBJECTS_MARK + call.payload, cluster.timeout)
+            )
         if order.deadline is None:
             return await cluster.change(call, holding=False)
         if isinstance(order.deadline, OneTry):

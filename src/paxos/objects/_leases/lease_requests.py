@@ -4,10 +4,10 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
-from paxos.heartbeat import NEVER
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.records import Batch, Source, Taken
 from paxos.state_machine._classes.application import Call
+from paxos.timing import NEVER
 
 
 class ClaimState(Enum):

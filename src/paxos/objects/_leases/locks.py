@@ -17,7 +17,6 @@ from itertools import islice
 from typing import Any, Final, NamedTuple, Protocol
 
 from paxos.errors import FaultError, MisuseError
-from paxos.heartbeat import NEVER
 from paxos.objects._client.contexts import ReusableContext
 from paxos.objects._client.deadlines import (
     OneTry,
@@ -46,6 +45,7 @@ from paxos.objects._queues.queue_hints import QueueHints
 from paxos.objects._values.limits import check_name
 from paxos.state_machine._errors import CommandError
 from paxos.state_machine._types.serializers import Timeout, check_seconds
+from paxos.timing import NEVER
 
 LEASE_DURATION: Final = 10.0
 """How many seconds after its last successful renewal a client loses its locks, by default."""

@@ -18,6 +18,7 @@ from paxos.objects._machine.failed_calls import timer_text
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import SAFE_DEFAULTS, SERVES_MACHINES, Timer
 from paxos.objects._node.effect_host import EffectHost, change
+from paxos.objects._node.empty_machine import EmptyMachine
 from paxos.objects._node.memory import adds_data, largest_of, usage_of
 from paxos.objects._node.record_host import ObjectsHost
 from paxos.objects._node.ticking import start_clock
@@ -315,12 +316,6 @@ class MachineWithObjects(StateMachine, Topics, Composite):
     def run_undone(self, run: Callable[[], object]) -> None:
         """Call `run`, and undo its changes to the state of your machine."""
         self.own.run_undone(run)
-
-
-class EmptyMachine(TypedStateMachine):
-    """The state machine of an application that uses only objects."""
-
-    machine_name: ClassVar[str] = "paxos.objects"
 
 
 def with_objects(own: type[TypedStateMachine] = EmptyMachine) -> type[MachineWithObjects]:

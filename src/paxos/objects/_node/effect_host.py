@@ -6,7 +6,6 @@ from datetime import datetime
 from paxos._history.call_receipts import checksum_of_effect
 from paxos._history.objects import check_effects_were_allowed
 from paxos.errors import MisuseError
-from paxos.heartbeat import NEVER
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.timers import CALL
 from paxos.objects._values.stored_coder import stored_coder_for
@@ -23,6 +22,7 @@ from paxos.state_machine._declarations.effects import (
 )
 from paxos.state_machine._errors import CommandError, MachineError, words
 from paxos.state_machine._once.host import JobQueue
+from paxos.timing import NEVER
 
 
 class EffectHost:

@@ -18,7 +18,6 @@ from paxos._engine.events import Called
 from paxos._engine.leadership.wall_clocks import MAX_RECORD_AGE, MajorityClock, Reading
 from paxos._wire.rpc import LogReply, Submit
 from paxos.errors import MisuseError
-from paxos.heartbeat import NEVER
 from paxos.objects._machine.epochs import TOLERANCE
 from paxos.objects._machine.local_clock import LocalClock
 from paxos.objects._machine.machine import Objects
@@ -28,6 +27,7 @@ from paxos.state_machine._calls.composite import Composite
 from paxos.state_machine._calls.sessions import ClientRequest, encode_request
 from paxos.state_machine._classes.application import Call
 from paxos.state_machine._types.versions import OBJECTS_MARK
+from paxos.timing import NEVER
 
 if TYPE_CHECKING:
     from paxos.runtime._server.log_server import LogServer

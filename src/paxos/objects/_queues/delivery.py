@@ -11,7 +11,6 @@ from typing import Final
 from msgspec.msgpack import encode
 
 from paxos.errors import FaultError, MisuseError
-from paxos.heartbeat import NEVER
 from paxos.objects._client.client import ObjectClient
 from paxos.objects._client.deadlines import (
     NO_WAIT,
@@ -41,6 +40,7 @@ from paxos.objects._waiting.waits import Subject
 from paxos.runtime._client.client_driver import answer_timeout
 from paxos.state_machine._classes.application import Call
 from paxos.state_machine._errors import CommandError
+from paxos.timing import NEVER
 
 UNREADABLE_DELAY: Final = 1.0
 """Seconds that a worker waits after it has failed to decode every item of a queue."""

@@ -12,7 +12,6 @@ import logging
 from collections.abc import Awaitable
 
 from paxos.errors import MisuseError, PaxosError
-from paxos.heartbeat import NEVER
 from paxos.objects._client.deadlines import now
 from paxos.objects._client.reserve import submit_to_reserve
 from paxos.objects._leases.lock_handle import Holding, LockLostError
@@ -28,6 +27,7 @@ from paxos.runtime._errors import (
     UnreachableError,
 )
 from paxos.state_machine._errors import CommandError
+from paxos.timing import NEVER
 
 log = logging.getLogger("paxos.objects")
 

@@ -3,9 +3,9 @@
 from dataclasses import dataclass
 from typing import Final
 
-from paxos.heartbeat import NEVER
 from paxos.objects._leases.lease_requests import LockRequest
 from paxos.objects._machine.queues import MAX_BATCH_BYTES
+from paxos.timing import NEVER
 
 MAX_REMEMBERED: Final = 10_000
 """How many queues a client remembers."""

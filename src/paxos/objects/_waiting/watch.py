@@ -8,9 +8,9 @@ from itertools import accumulate, chain
 from typing import Any, Final, TypeAlias
 
 from paxos.errors import MisuseError
-from paxos.heartbeat import NEVER
 from paxos.objects._machine.records import RawChange, Watched
 from paxos.objects._waiting.query_polls import fail, fail_after
+from paxos.timing import NEVER
 
 MAX_BYTES: Final = 32_000
 """The maximum size of one poll. That is enough for hundreds of objects."""

@@ -11,11 +11,11 @@ from paxos._engine.capacity.quota import mebibytes, memory_for
 from paxos._engine.log_service import LogService, controls_of
 from paxos._wire.reports import MemoryReport
 from paxos.errors import FaultError
-from paxos.heartbeat import NEVER
 from paxos.runtime._capacity.memory_report import describe_memory
 from paxos.runtime._capacity.process_memory import MemoryLimit
 from paxos.state_machine._calls.composite import Composite
 from paxos.state_machine._errors import causes_of
+from paxos.timing import NEVER
 
 WARNING_SHARE: Final = 0.8
 CHECK_INTERVAL: Final = 1.0

@@ -37,7 +37,6 @@ from paxos._wire.protocol import ProtocolMismatchError, RefusalError, RefusalKin
 from paxos.codec._decision import MalformedError
 from paxos.codec._log_limits import MAX_ENTRY_BYTES
 from paxos.errors import FaultError, MisuseError
-from paxos.heartbeat import NEVER
 from paxos.messages import MAX_NAME_LENGTH
 from paxos.runtime._client.call_timers import CallTimers
 from paxos.runtime._config.address import Address
@@ -70,6 +69,7 @@ from paxos.runtime._sockets.dial import (
 from paxos.runtime._sockets.protocol import Frames
 from paxos.state_machine._calls.sessions import Verdict
 from paxos.state_machine._levels import LEVEL_2
+from paxos.timing import NEVER
 
 STUCK_DELAY = 1.0
 STUCK_ROUND_TRIPS = 4

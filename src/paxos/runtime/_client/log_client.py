@@ -29,7 +29,6 @@ from paxos._wire import rpc
 from paxos._wire.reports import NodeInfo
 from paxos.codec._decision import MalformedError
 from paxos.errors import FaultError, MisuseError
-from paxos.heartbeat import NEVER
 from paxos.log.entries import Member
 from paxos.messages import MAX_NUMBER
 from paxos.runtime._client.client_driver import UNNUMBERED, ClientDriver
@@ -52,6 +51,7 @@ from paxos.state_machine._classes.application import Call
 from paxos.state_machine._declarations.methods import migration_seconds_of
 from paxos.state_machine._errors import CommandError
 from paxos.state_machine._fenced_calls import Fences, fence_call
+from paxos.timing import NEVER
 
 POLL_TIMEOUT = NetworkTimeout(DEFAULT_TIMEOUT)
 """The timeout of one long poll."""

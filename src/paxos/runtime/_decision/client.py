@@ -20,13 +20,13 @@ from paxos._engine.decision_service import (
 )
 from paxos._wire.handshakes import ClientHandshake
 from paxos._wire.protocol import ProtocolMismatchError, Refused
-from paxos.heartbeat import NEVER
 from paxos.runtime._config.cluster_file import Cluster
 from paxos.runtime._config.secret import secret_mismatch
 from paxos.runtime._config.tls import client_certificate_hint
 from paxos.runtime._errors import RefusedError, UnreachableError
 from paxos.runtime._sockets import decision_protocol, protocol
 from paxos.runtime._sockets.dial import close, open_streams, reason_of
+from paxos.timing import NEVER
 
 
 async def decide(

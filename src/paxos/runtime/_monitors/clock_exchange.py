@@ -5,10 +5,10 @@ from typing import Any, Final
 
 from paxos._engine.leadership.wall_clocks import WallClocks
 from paxos._engine.log_service import LogService
-from paxos.heartbeat import NEVER
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.runtime._sockets import log_protocol as wire
 from paxos.state_machine._calls.composite import Composite
+from paxos.timing import NEVER
 
 log = logging.getLogger("paxos.runtime")
 

@@ -14,7 +14,6 @@ from paxos._engine.log_service import LogService, controls_of
 from paxos._forks import delaying_forks
 from paxos.durable.store import STATE_FILE
 from paxos.durable.write_ahead_log import SEGMENT_BYTES
-from paxos.heartbeat import NEVER
 from paxos.runtime._capacity import allocator, process_memory
 from paxos.runtime._capacity.free_memory import free_addresses, free_pages, resident_bytes
 from paxos.runtime._capacity.memory_report import describe_shortage
@@ -22,6 +21,7 @@ from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.runtime._sockets import log_protocol as wire
 from paxos.state_machine._database.storage import STORAGE_DIR
 from paxos.store._archive import Archive
+from paxos.timing import NEVER
 
 OBSERVE_INTERVAL: Final = 0.05
 """Seconds between two checks of the size of the state."""

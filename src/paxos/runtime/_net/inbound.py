@@ -13,7 +13,6 @@ from paxos._engine.access.connection_limit import ConnectionLimit
 from paxos._wire import rpc
 from paxos._wire.grants import Grant
 from paxos.codec._decision import MalformedError
-from paxos.heartbeat import NEVER
 from paxos.messages import MAX_NAME_LENGTH
 from paxos.runtime._config.address import Address
 from paxos.runtime._config.cluster_file import Cluster
@@ -29,6 +28,7 @@ from paxos.runtime._sockets import listen, protocol
 from paxos.runtime._sockets.accept import AcceptLoop
 from paxos.runtime._sockets.dial import Relay, reason_of
 from paxos.runtime._sockets.listen import Refusals, advice_for, warn_if_open
+from paxos.timing import NEVER
 
 FEW_CONNECTIONS = 16
 """Up to this many connections, one request from each takes too little time to need a budget."""

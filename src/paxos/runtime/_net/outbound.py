@@ -24,7 +24,6 @@ from paxos._engine.replication.link import ACKNOWLEDGMENT, MAX_WRITE_BYTES, PROB
 from paxos._wire.protocol import ProtocolMismatchError, RefusalKind, Refused
 from paxos.codec._decision import ENVELOPE_OVERHEAD, MalformedError
 from paxos.errors import FaultError, MisuseError
-from paxos.heartbeat import NEVER
 from paxos.log.messages import Decisions
 from paxos.messages import Envelope, Identity
 from paxos.runtime._config.address import Address
@@ -42,6 +41,7 @@ from paxos.runtime._sockets.dial import (
     reason_of,
     set_tcp_options,
 )
+from paxos.timing import NEVER
 
 MAX_NON_MEMBERS = 8
 """The maximum number of links to non-members, such as nodes that are about to join."""

@@ -17,10 +17,10 @@ from msgspec.structs import replace
 from paxos._engine.events import ReportedUnreachable
 from paxos._engine.pacing.timeouts import NetworkTimeout, stretched
 from paxos._wire.peers import Unreachable
-from paxos.heartbeat import NEVER
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.runtime._peers.queries import PeerQueries
 from paxos.runtime._sockets import log_protocol as wire
+from paxos.timing import NEVER
 
 CHECK_TIMEOUT: Final = NetworkTimeout(2.0)
 """Shorter than a client's attempt to connect, so that its next one finds the new leader."""

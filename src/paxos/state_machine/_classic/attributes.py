@@ -15,7 +15,6 @@ from msgspec.structs import force_setattr
 
 from paxos.codec._decoders import msgpack_decoder, type_info
 from paxos.errors import MisuseError
-from paxos.heartbeat import NEVER
 from paxos.state_machine._classic.containers import TrackedCollection
 from paxos.state_machine._classic.shapes import (
     ClassicShape,
@@ -31,6 +30,7 @@ from paxos.state_machine._types.versions import (
     since_in,
     without_since,
 )
+from paxos.timing import NEVER
 
 _RECORDS = (inspect.StructType, inspect.DataclassType)
 _COLLECTIONS = (inspect.ListType, inspect.DictType)
