@@ -33,7 +33,7 @@ from paxos.runtime._recovery.own_copy import is_own_copy, record_own_copy
 from paxos.runtime._recovery.repair import repair
 from paxos.sqlite._disk.files import Files
 from paxos.state_machine import Outbox, command
-from paxos.state_machine._calls.composite import OWN
+from paxos.state_machine._calls.combined import OWN
 from paxos.state_machine._disk.stored import is_ahead
 from paxos.state_machine._trust import Doubt
 from runtime.event_loop import in_event_loop, until, with_threads

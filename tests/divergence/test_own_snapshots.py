@@ -6,7 +6,7 @@ from paxos._engine.divergence.sampler import Sampler
 from paxos._engine.pacing.budget import stopped_clock
 from paxos.objects import with_objects
 from paxos.state_machine import Replica, StateMachine, TypedStateMachine
-from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._calls.combined import own_machine
 from paxos.state_machine._inspection.checksums import checksums_of
 from paxos.state_machine._replica.snapshots import MAX_COMPARED
 

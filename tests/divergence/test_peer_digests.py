@@ -14,7 +14,7 @@ from paxos._engine.divergence.comparison import (
 from paxos._engine.divergence.findings import MAX_LISTED, MAX_NAMES, Difference, Divergence, Span
 from paxos._engine.divergence.first_run import Sample
 from paxos._engine.divergence.verdict import RESULTS, QuorumVerdict
-from paxos.state_machine._calls.composite import OBJECTS
+from paxos.state_machine._calls.combined import OBJECTS
 from paxos.state_machine._inspection.checksums import Key
 
 SAME = bytes(8)

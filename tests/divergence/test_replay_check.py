@@ -27,7 +27,7 @@ from paxos._engine.divergence.first_run import FirstRun, Page, Sample
 from paxos._engine.divergence.replay import ChangedReplayError, LostCommandError
 from paxos.objects import with_objects
 from paxos.state_machine import Outbox, command
-from paxos.state_machine._calls.composite import OBJECTS
+from paxos.state_machine._calls.combined import OBJECTS
 from paxos.state_machine._inspection.checksums import DATABASE, checksums_of
 from paxos.state_machine._trust import Doubt
 

@@ -12,7 +12,7 @@ from paxos._engine.divergence.sampler import MIN_STRIDE, SMALL_BYTES, Sampler
 from paxos._engine.divergence.scanner import FIRST_EXTRA_DELAY, Scanner
 from paxos._engine.pacing.budget import stopped_clock
 from paxos.state_machine import Replica
-from paxos.state_machine._calls.composite import OBJECTS, OWN
+from paxos.state_machine._calls.combined import OBJECTS, OWN
 from paxos.state_machine._disk.stored import durable_receipts
 from paxos.state_machine._inspection.checksums import checksums_of
 from paxos.state_machine._replica.executor import SLOW

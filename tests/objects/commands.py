@@ -8,7 +8,7 @@ from typing import Any
 
 from objects.clock_commands import clock_calls
 from paxos.objects._machine.queue_admin import checksum_of
-from paxos.objects._machine.records import Retry, Source, Stored
+from paxos.objects._machine.structs import Retry, Source, Stored
 
 NAMES = {"a": "dict", "b": "dict", "jobs": "queue", "mail": "queue"}
 LOCKS = ["x", "y", "gpu", "config"]

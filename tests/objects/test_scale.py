@@ -16,7 +16,7 @@ from paxos._engine.divergence.observer import Observer
 from paxos._engine.log_service import LogService
 from paxos.objects import ObjectCluster
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.records import Watched
+from paxos.objects._machine.structs import Watched
 from paxos.objects._waiting import reader
 from paxos.testing import AsyncLocalCluster, run_in_virtual_time
 from support.scale import counting, newest

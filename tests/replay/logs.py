@@ -10,8 +10,8 @@ from objects.commands import LEASES, random_calls
 from objects.machine.test_validates_first import crashing_workers, distorted
 from paxos.log import Commands
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.records import Retry
 from paxos.objects._machine.state import SAFE_DEFAULTS, digest_of
+from paxos.objects._machine.structs import Retry
 from paxos.objects._node.combined import MARK
 from paxos.state_machine import ActivateVersion, ClientRequest, OpenSession, Replica, encode_request
 from paxos.state_machine._types.versions import version_of

@@ -9,7 +9,7 @@ import pytest
 from msgspec import msgpack
 
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.records import Retry
+from paxos.objects._machine.structs import Retry
 from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.log.tasks import DEAD, RETRY, TASKS, Tasks

@@ -16,8 +16,8 @@ if TYPE_CHECKING:  # the objects import this module
     from paxos.objects._machine.failed_calls import FailedCallStore
     from paxos.objects._machine.lifecycle import Lifecycle
     from paxos.objects._machine.queue_admin import QueueAdminStore
-    from paxos.objects._machine.records import Retry, Stored, Taken
     from paxos.objects._machine.state import ObjectState, Timer
+    from paxos.objects._machine.structs import Retry, Stored, Taken
     from paxos.objects._machine.transactions import TransactionStore
 
     class _Current(Lifecycle, FailedCallStore, QueueAdminStore, TransactionStore): ...

@@ -13,7 +13,7 @@ Version 8 revises further rules, and begins in the same way. See `Journal.has_ve
 
 from typing import Final
 
-from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._calls.combined import own_machine
 from paxos.state_machine._calls.sessions import Origin
 from paxos.state_machine._classes.application import StateMachine, TypedStateMachine, tracker_of
 from paxos.state_machine._classic.journal import Journal

@@ -38,7 +38,7 @@ from paxos.objects._client.first_start import recording_for_another_thread
 from paxos.objects._leases import locks, named_locks
 from paxos.objects._leases.handles import OnLost
 from paxos.objects._leases.lock_handle import HeldLock, Holding
-from paxos.objects._machine.records import Claim, LockInfo, ObjectInfo
+from paxos.objects._machine.structs import Claim, LockInfo, ObjectInfo
 from paxos.objects._node.empty_machine import EmptyMachine
 from paxos.objects._transactions.driver import Attempt
 from paxos.runtime._config.cluster_file import Cluster

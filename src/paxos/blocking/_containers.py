@@ -34,7 +34,7 @@ from paxos.objects._containers import counters, dicts, sets
 from paxos.objects._containers.changed import Changed
 from paxos.objects._containers.protocols import NoOperators
 from paxos.objects._leases.lock_handle import Holding
-from paxos.objects._machine.records import QueueStats
+from paxos.objects._machine.structs import QueueStats
 from paxos.objects._mirror.mapping import Mirror
 from paxos.objects._queues.job_list import JobInfo, JobState
 from paxos.objects._queues.queues import Queue as AsyncQueue

@@ -25,7 +25,7 @@ Besides the errors that a method lists, any call on an object can raise these:
 
 # A client needs no node, and the simulator no network code.
 from paxos.objects._leases.lock_handle import HeldLock, LockLostError, UnavailableError
-from paxos.objects._machine.records import Claim, LockInfo, ObjectInfo, QueueStats
+from paxos.objects._machine.structs import Claim, LockInfo, ObjectInfo, QueueStats
 lazy from paxos.errors import FaultError, MisuseError, PaxosError
 
 # The simulator needs no network code.

@@ -18,7 +18,7 @@ from paxos._engine.divergence.observer import Observer
 from paxos.errors import FaultError
 from paxos.log.entries import Entry
 from paxos.objects._node.empty_machine import EmptyMachine
-from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._calls.combined import own_machine
 from paxos.state_machine._calls.journals import incidents_of
 from paxos.state_machine._calls.sessions import Outcome
 from paxos.state_machine._classes.application import StateMachine

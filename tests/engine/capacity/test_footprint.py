@@ -12,7 +12,7 @@ from paxos.log.entries import NO_CONFIGURATIONS, Commands
 from paxos.log.messages import AcceptIn, Decisions
 from paxos.objects._machine.machine import Objects
 from paxos.objects._node.memory import usage_of
-from paxos.state_machine._calls.composite import Usage
+from paxos.state_machine._calls.combined import Usage
 from paxos.state_machine._database.storage import Space
 from paxos.store._snapshot_info import SnapshotInfo
 

@@ -12,7 +12,7 @@ import pytest
 
 from objects.local import on_local_nodes
 from paxos.objects import ObjectCluster, join
-from paxos.objects._machine.records import Retry
+from paxos.objects._machine.structs import Retry
 from paxos.testing import AsyncLocalCluster
 from runtime.event_loop import in_event_loop, other_tasks
 from runtime.log_loopback import LogLoopback

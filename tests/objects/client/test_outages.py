@@ -21,7 +21,7 @@ from paxos.objects import (
     UnknownOutcomeError,
     UnreachableError,
 )
-from paxos.objects._machine.records import Claim
+from paxos.objects._machine.structs import Claim
 from paxos.state_machine import TypedStateMachine, command, query
 from paxos.testing import AsyncLocalCluster, LocalCluster
 from variants import first_quick

@@ -8,7 +8,7 @@ from msgspec.msgpack import encode
 from objects.clusters.test_cluster import joined
 from objects.upgrades import NEW_CALLS, Use, upgrade_without_c, version_in
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.records import Watched
+from paxos.objects._machine.structs import Watched
 from paxos.objects._machine.timers import CALL
 from paxos.objects._node.ticking import Ticker
 from paxos.runtime import LogClient

@@ -10,7 +10,7 @@ from objects.commands import random_calls
 from paxos.objects._machine import change_index, searches, takers
 from paxos.objects._machine.history import has_prefix
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.records import LockLease, RawChange, Taken, Watched
+from paxos.objects._machine.structs import LockLease, RawChange, Taken, Watched
 from support.scale import counting, newest
 
 KEYS = [b"\xa2a1", b"\xa2a2", b"\xa2b1"]

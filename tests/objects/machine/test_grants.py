@@ -8,8 +8,8 @@ import pytest
 
 from paxos.objects._machine import locks
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.records import Claim
 from paxos.objects._machine.state import LARGEST
+from paxos.objects._machine.structs import Claim
 from paxos.state_machine import CommandError
 from support.scale import counting, newest
 

@@ -11,7 +11,7 @@ import pytest
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.queue_admin import checksum_of
 from paxos.objects._machine.queues import MAX_BACKOFF
-from paxos.objects._machine.records import QueueStats, Retry
+from paxos.objects._machine.structs import QueueStats, Retry
 from paxos.state_machine import CommandError
 
 JOBS = "jobs", "queue"

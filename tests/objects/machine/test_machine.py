@@ -7,8 +7,8 @@ import random
 import pytest
 
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.records import RawChange, Watched
 from paxos.objects._machine.state import ITEM_BYTES, LARGEST, ObjectState
+from paxos.objects._machine.structs import RawChange, Watched
 from paxos.objects._waiting.reader import applied
 from paxos.state_machine import CommandError
 from paxos.state_machine._classic.heaps import uses_heapq

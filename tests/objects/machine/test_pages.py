@@ -12,8 +12,8 @@ from objects.machine.test_job_machine import FOREVER, JOBS, elapse, fail, with_j
 from paxos.objects._machine import history, queue_admin, views
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.queue_admin import HeldItem, WaitingItem, checksum_of
-from paxos.objects._machine.records import Contender, LockInfo, ObjectInfo, Page, Retry
 from paxos.objects._machine.state import ITEM_BYTES
+from paxos.objects._machine.structs import Contender, LockInfo, ObjectInfo, Page, Retry
 
 STOCK = "stock", "dict"
 TEXTS = [letter * 1000 for letter in "abcdefg"]

@@ -14,7 +14,7 @@ from objects.local import on_local_nodes
 from objects.machine.test_timers import DAY, SEEN, WITH_TIMER, elapse, has_key, with_key
 from paxos.objects import CommandError, FaultError, MisuseError
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.records import Retry
+from paxos.objects._machine.structs import Retry
 from paxos.objects._node.ticking import BUSY_TICK, MAX_SAMPLES, TICK, Ticker, interval
 from paxos.testing import AsyncLocalCluster
 from support.scale import newest

@@ -9,7 +9,7 @@ from objects.machine.test_change_index import fail_after, restored
 from paxos.objects._machine import history, searches, sorted_keys
 from paxos.objects._machine.history import has_prefix
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.records import Watched
+from paxos.objects._machine.structs import Watched
 from support.scale import newest
 
 PREFIXES = [b"a", b"ab", b"\xff", b"a\xff", b"b\0", b"c"]

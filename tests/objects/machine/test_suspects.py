@@ -7,7 +7,7 @@ import pytest
 from objects.machine.test_job_machine import FOREVER, JOBS, TWICE, elapse, ready, with_jobs
 from paxos.objects._machine import suspects
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.records import Retry
+from paxos.objects._machine.structs import Retry
 from paxos.objects._machine.suspects import HASHED_BYTES
 
 THRICE = Retry(0, 3, "dead")

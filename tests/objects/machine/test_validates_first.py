@@ -17,8 +17,8 @@ from objects.commands import random_calls
 from paxos._history.objects import KEEPS_REWRITTEN
 from paxos.objects._machine import locks, suspects
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.records import Retry, Source, Watched
 from paxos.objects._machine.state import LARGEST, digest_of
+from paxos.objects._machine.structs import Retry, Source, Watched
 from paxos.state_machine import CommandError, MachineError
 from paxos.state_machine._classes.application import MachineMethod, command, validates_first
 from paxos.state_machine._classic.containers import SPARE_KEYS

@@ -16,8 +16,8 @@ from paxos.objects import MisuseError, QueueStats
 from paxos.objects._machine import queues
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.queue_admin import checksum_of
-from paxos.objects._machine.records import Retry, Source
 from paxos.objects._machine.state import QueueMarks
+from paxos.objects._machine.structs import Retry, Source
 from paxos.testing import LocalCluster
 
 RETRIED = {"max_attempts": 3, "dead_letters": "dead"}

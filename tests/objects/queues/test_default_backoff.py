@@ -11,7 +11,7 @@ import pytest
 from objects.local import on_local_nodes
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.queue_admin import checksum_of
-from paxos.objects._machine.records import QueueStats
+from paxos.objects._machine.structs import QueueStats
 from paxos.testing import AsyncLocalCluster, LocalCluster
 
 JOBS = "jobs", "queue[str]"

@@ -15,7 +15,7 @@ from paxos.blocking import CommandError, MisuseError, UnavailableError
 from paxos.objects._machine import locks, queue_admin
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.queue_admin import WaitingItem, checksum_of
-from paxos.objects._machine.records import Retry
+from paxos.objects._machine.structs import Retry
 from paxos.testing import LocalCluster
 from support.scale import counting
 

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from paxos.objects import MisuseError, UnreachableError
-from paxos.objects._machine.records import RawChange, Watched
+from paxos.objects._machine.structs import RawChange, Watched
 from paxos.objects._waiting import watch
 from paxos.objects._waiting.watch import MAX_POLLS, OVERHEAD_BYTES, ChangePoller, WatchedChanges
 from runtime.event_loop import in_event_loop, turns

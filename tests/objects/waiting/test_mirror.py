@@ -14,8 +14,8 @@ import pytest
 from objects.local import in_virtual_time, logged, on_local_nodes, programs, until
 from paxos.objects import CommandError, DecodeError, MisuseError, UnreachableError
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.records import RawChange, Watched
 from paxos.objects._machine.state import ITEM_BYTES
+from paxos.objects._machine.structs import RawChange, Watched
 from paxos.objects._mirror.entries import LocalEntries
 from paxos.objects._waiting import reader
 from paxos.objects._waiting.reader import MissedError, ObjectReader

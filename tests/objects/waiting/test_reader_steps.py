@@ -10,8 +10,8 @@ import pytest
 from msgspec.msgpack import encode
 
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.records import Watched
 from paxos.objects._machine.state import size_of
+from paxos.objects._machine.structs import Watched
 from paxos.objects._waiting import reader
 from paxos.objects._waiting.reader import (
     MAX_TRIES,

@@ -17,7 +17,7 @@ from paxos.objects import (
     UnavailableError,
     connect,
 )
-from paxos.objects._machine.records import Watched
+from paxos.objects._machine.structs import Watched
 from paxos.objects._waiting import query_polls as query_polls_module
 from paxos.objects._waiting import waits as waits_module
 from paxos.objects._waiting import watch

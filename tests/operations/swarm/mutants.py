@@ -44,7 +44,7 @@ from paxos.sqlite._writing.recording import Recording
 from paxos.sqlite._writing.transaction import OpenSteps
 from paxos.sqlite._writing.writer import Writer
 from paxos.state_machine._classic.item_index import ItemIndex
-from paxos.state_machine._classic.undo import Journal
+from paxos.state_machine._classic.journal import Journal
 from paxos.state_machine._disk.receipts import Receipts
 from paxos.state_machine._evaluation.evaluator import Evaluator
 from paxos.state_machine._inspection import checksums as _checksums

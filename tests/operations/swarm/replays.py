@@ -19,7 +19,7 @@ from operations.swarm.site import ALARM, machine_of
 from paxos._engine.divergence import sampler
 from paxos._engine.divergence.replay import ChangedReplayError, LostCommandError
 from paxos.runtime._recovery.recover import recover
-from paxos.state_machine._calls.composite import OWN
+from paxos.state_machine._calls.combined import OWN
 
 
 async def replay_with_edits(operator):

@@ -12,7 +12,7 @@ from paxos.objects import with_objects
 from paxos.runtime import serve_log
 from paxos.sqlite import SQLiteStateMachine
 from paxos.state_machine import CommandError, StateMachine, TypedStateMachine, command, query
-from paxos.state_machine._calls.composite import OWN
+from paxos.state_machine._calls.combined import OWN
 from paxos.state_machine._calls.sessions import ClientRequest, OpenSession, encode_request
 from paxos.state_machine._inspection.checksums import Checksummer
 from paxos.state_machine._replica.replica import Replica

@@ -14,7 +14,7 @@ from pydantic import BaseModel
 
 from paxos.errors import MisuseError
 from paxos.state_machine import CommandError, TypedStateMachine, command, query
-from paxos.state_machine._evaluation.records import CompositeShape
+from paxos.state_machine._evaluation.composites import CompositeShape
 from state_machine.evaluation.tree_kit import Leader
 
 SIZE = 90

@@ -7,7 +7,7 @@ from msgspec import defstruct
 
 from paxos.objects import with_objects
 from paxos.state_machine import Since, TypedStateMachine
-from paxos.state_machine._calls.composite import OWN
+from paxos.state_machine._calls.combined import OWN
 from paxos.state_machine._inspection.checksums import Checksummer, checksums_of, differing_names
 
 Item = defstruct("Item", [("count", int, 0), ("note", str, "")])

@@ -29,7 +29,7 @@ from paxos._wire.rpc import (
     Poll,
 )
 from paxos.errors import MisuseError
-from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._calls.combined import own_machine
 from paxos.state_machine._calls.sessions import Outcome, Verdict
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._evaluation.evaluator import Evaluator

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from paxos._engine.capacity.headroom import DISK, MEMORY, SMALL_STATE, Free, Headroom
-from paxos.state_machine._calls.composite import Usage
+from paxos.state_machine._calls.combined import Usage
 from paxos.state_machine._database.storage import JOURNAL_BYTES, Space
 from paxos.store._snapshot_info import MIN_LOG_BYTES, SnapshotInfo
 from paxos.timing import NEVER

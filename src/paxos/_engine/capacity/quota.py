@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from paxos._engine.capacity.headroom import LARGE_WRITE, SMALL_STATE, HeadroomTable
 from paxos._wire.rpc import Submit
 from paxos.messages import Proposal
-from paxos.state_machine._calls.composite import Composite, Usage
+from paxos.state_machine._calls.combined import Combined, Usage
 from paxos.state_machine._calls.sessions import ClientRequest, decode_requests
 from paxos.state_machine._inspection.logged_calls import is_marked, marked_commands
 
@@ -78,7 +78,7 @@ class Quota:
         self._inherited_below = 0
         """The bytes that an earlier leader left in flight, and the slot after them."""
 
-        self._is_metered = isinstance(requests.replica.machine, Composite)
+        self._is_metered = isinstance(requests.replica.machine, Combined)
         self._usage = Usage(0, 0)
         self._used = 0
         self._data = 0
@@ -211,7 +211,7 @@ class Quota:
         # Small objects stay writable next to a large machine: they may coordinate its cleanup.
         size = self._usage.data + self._requests.sessions.cached_bytes
         may_refuse = is_over_limit or size >= SMALL_STATE
-        return may_refuse and isinstance(machine, Composite) and machine.adds_data(command)
+        return may_refuse and isinstance(machine, Combined) and machine.adds_data(command)
 
     def _new_command(self, call: Submit) -> bytes | None:
         """Return the command of a client's request, unless it has been admitted before."""
@@ -289,7 +289,7 @@ class Quota:
             self._inherited = 0
         self._data = self._inherited
         machine: object = replica.machine
-        if isinstance(machine, Composite):
+        if isinstance(machine, Combined):
             self._usage = machine.memory_usage()
             history = self._usage.history
             if self.limit:

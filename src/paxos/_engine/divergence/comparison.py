@@ -21,7 +21,7 @@ from paxos.codec._decision import UNREADABLE, MalformedError
 from paxos.codec._decoders import msgpack_decoder
 from paxos.messages import Name, Number
 from paxos.quorum import Quorums
-from paxos.state_machine._calls.composite import OBJECTS, OWN
+from paxos.state_machine._calls.combined import OBJECTS, OWN
 from paxos.state_machine._inspection.checksums import COMMAND_COUNT, Checksums
 
 DIGEST_BYTES: Final = 8

@@ -5,7 +5,7 @@ from typing import Any
 from paxos._engine.divergence.comparison import DIGEST_BYTES
 from paxos._engine.divergence.monitor import Monitor
 from paxos._wire.rpc import Position, Recall, Recalled
-from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._calls.combined import own_machine
 from paxos.state_machine._classes.absent import ONLY_OBJECTS
 from paxos.state_machine._classes.application import StateMachine, name_of
 from paxos.state_machine._classes.key_values import KeyValues

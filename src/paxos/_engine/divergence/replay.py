@@ -23,7 +23,7 @@ from paxos._engine.divergence.unsaved import UnsavedResults
 from paxos._history.removed_apply import ROWS_OF_APPLY, RemovedApply, RemovedApplyError
 from paxos.errors import FaultError
 from paxos.log.entries import Commands, Entry
-from paxos.state_machine._calls.composite import OBJECTS, OWN, Composite, components_of, own_machine
+from paxos.state_machine._calls.combined import OBJECTS, OWN, Combined, components_of, own_machine
 from paxos.state_machine._calls.markers import ACKNOWLEDGMENT
 from paxos.state_machine._calls.sessions import Outcome, Verdict
 from paxos.state_machine._declarations.effects import effect_attributes
@@ -305,7 +305,7 @@ class ReplayCheck:
 
     def _check_orphaned_timers(self) -> None:
         machine = self._replica.machine
-        if isinstance(machine, Composite):
+        if isinstance(machine, Combined):
             former = self._accepted_code.effects or ()
             new = [name for name in machine.orphaned_timers() if name in former]
             self._add_meanings([f"{name} (removed, but its timers still fire)" for name in new])
@@ -317,7 +317,7 @@ class ReplayCheck:
 
     def _check_timers(self) -> None:
         machine = self._replica.machine
-        if isinstance(machine, Composite):
+        if isinstance(machine, Combined):
             for name in machine.undecodable_timers():
                 self._check_signature(name, self._replica.applied_below, "of a pending timer")
 
@@ -325,7 +325,7 @@ class ReplayCheck:
         """Refuse an edit that may give the arguments of a timer to other parameters."""
         machine = self._replica.machine
         old = self._old_code
-        if old is None or not isinstance(machine, Composite):
+        if old is None or not isinstance(machine, Combined):
             return
         edited = {name for name in old.signatures if self._may_have_moved(name, old)}
         if not edited:

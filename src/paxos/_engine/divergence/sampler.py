@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from paxos._engine.divergence.first_run import Sample
 from paxos._engine.pacing.budget import Clock
-from paxos.state_machine._calls.composite import OBJECTS, OWN, Composite, components_of
+from paxos.state_machine._calls.combined import OBJECTS, OWN, Combined, components_of
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._disk.stored import (
     disk_machine_in,
@@ -79,7 +79,7 @@ class Sampler:
         """Whether a component is known to exceed this size."""
         machine: object = self._replica.machine
         size = self._sizes.get(component, 0)
-        if component == OBJECTS and isinstance(machine, Composite):
+        if component == OBJECTS and isinstance(machine, Combined):
             size = max(size, machine.memory_usage().data / MEMORY_PER_BYTE)
         if component == OWN and (receipts := durable_receipts(self._replica.machine)):
             size = max(size, receipts.space().used / STORAGE_PER_BYTE)

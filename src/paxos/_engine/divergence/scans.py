@@ -10,7 +10,7 @@ from paxos._engine.divergence.observer import Observer
 from paxos._engine.divergence.scanner import Scanner
 from paxos._engine.divergence.world import MonitorWorld
 from paxos._engine.log_service import LogService
-from paxos.state_machine._calls.composite import OBJECTS
+from paxos.state_machine._calls.combined import OBJECTS
 from paxos.state_machine._errors import MachineError
 from paxos.state_machine._inspection.checksums import DATABASE
 from paxos.state_machine._privacy import for_log

@@ -12,7 +12,7 @@ from paxos._engine.leadership.labels import Labels
 from paxos._engine.leadership.wall_clocks import MajorityClock
 from paxos._engine.pacing.budget import stopped_clock
 from paxos._history.rolling_upgrade import usable_version
-from paxos.state_machine._calls.composite import Composite, own_machine
+from paxos.state_machine._calls.combined import Combined, own_machine
 from paxos.state_machine._calls.sessions import (
     ActivateVersion,
     ClientRequest,
@@ -68,7 +68,7 @@ def first_mode(replica: Replica[Any]) -> list[Request]:
 def needs_first_entry(replica: Replica[Any]) -> bool:
     """Whether the first entry gives the user's class its time, or a later version."""
     machine: object = replica.machine
-    if isinstance(machine, Composite) and machine.required_version:
+    if isinstance(machine, Combined) and machine.required_version:
         return True
     return first_version(replica, peer_versions=()) > 1
 
@@ -94,7 +94,7 @@ def activation(replica: Replica[Any], may_activate: Callable[[int], bool]) -> li
     without objects, a member may run a bare class: `may_activate` says whether none does.
     """
     machine: object = replica.machine
-    if not isinstance(machine, Composite):
+    if not isinstance(machine, Combined):
         return []
     if machine.has_objects:
         is_due = _lacks_newest(machine.objects, replica)
@@ -108,7 +108,7 @@ def activation(replica: Replica[Any], may_activate: Callable[[int], bool]) -> li
 def may_have_unseen_objects(replica: Replica[Any]) -> bool:
     """Whether `activation` cannot tell what is due before the replica has applied the whole log."""
     machine: object = replica.machine
-    return isinstance(machine, Composite) and (replica.is_blank or not machine.has_objects)
+    return isinstance(machine, Combined) and (replica.is_blank or not machine.has_objects)
 
 
 class Preface:
@@ -130,7 +130,7 @@ class Preface:
         `may_activate` says whether all nodes know a version.
         """
         machine: object = replica.machine
-        if not isinstance(machine, Composite):
+        if not isinstance(machine, Combined):
             return []
         objects = machine.objects
         requests: list[bytes] = []

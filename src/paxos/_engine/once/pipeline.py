@@ -28,7 +28,7 @@ from paxos._engine.storage.activations import Activations
 from paxos._wire.reports import RunningMigration
 from paxos._wire.rpc import ClusterFull, Declined, LogReply, Submit, Unclear
 from paxos.log.log_node import LogMachine
-from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._calls.combined import own_machine
 from paxos.state_machine._calls.sessions import (
     ClientRequest,
     Outcome,

@@ -23,7 +23,7 @@ from paxos.errors import FaultError, MisuseError
 from paxos.log.entries import Entry
 from paxos.log.events import Installed
 from paxos.log.messages import Decisions
-from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._calls.combined import own_machine
 from paxos.state_machine._classes.application import StateMachine, name_of
 from paxos.state_machine._disk.stored import adapt, durable_receipts, open_storage, prepare
 from paxos.state_machine._errors import causes_of

@@ -12,7 +12,7 @@ from typing import Any, Final
 from paxos._engine.events import Client, Outputs
 from paxos._wire.protocol import MAX_REASON_LENGTH
 from paxos._wire.rpc import AskToActivate, Done, LogReply, Migrating, MigrationFailed, Overloaded
-from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._calls.combined import own_machine
 from paxos.state_machine._calls.sessions import ActivateVersion, AddClass, encode_request
 from paxos.state_machine._disk.migrations import migrated_version
 from paxos.state_machine._once.switch import is_own_active

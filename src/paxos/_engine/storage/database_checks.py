@@ -28,7 +28,7 @@ from paxos._wire.rpc import (
     Overloaded,
     Submit,
 )
-from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._calls.combined import own_machine
 from paxos.state_machine._database.scripted import ScriptedStorage
 from paxos.state_machine._disk.migrations import scripted_storage_of
 from paxos.state_machine._disk.stored import disk_machine_in

@@ -11,7 +11,7 @@ from paxos._engine.storage.disk_procedures import REFUSALS, Procedures, Steps
 from paxos._engine.storage.storage_upkeep import AwaitRows, StorageUpkeep
 from paxos.log.entries import NO_CONFIGURATIONS
 from paxos.log.slots import LogState
-from paxos.state_machine._calls.composite import Composite
+from paxos.state_machine._calls.combined import Combined
 from paxos.state_machine._disk.machine import receipts_of
 from paxos.state_machine._disk.stored import disk_machine_in, is_export_late, snapshots_of
 from paxos.state_machine._errors import MachineError
@@ -254,7 +254,7 @@ class SnapshotTaking:
     def count_from(self, below: int) -> None:
         """Schedule the next snapshot, after one at `below` was taken or fetched."""
         machine: object = self._requests.replica.machine
-        timers = machine.timer_counts().pending if isinstance(machine, Composite) else 0
+        timers = machine.timer_counts().pending if isinstance(machine, Combined) else 0
         self.due_at = self._after(below, timers)
         self.due_at_bytes = self._store.log_bytes + max_log_bytes(self._last_regular())
 

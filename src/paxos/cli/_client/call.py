@@ -81,7 +81,7 @@ def _as_encoded(result: object, call: Call[Any]) -> object:
     """Give paths, addresses and the members of unions the form that they have as arguments."""
     codec = call.answers
     if isinstance(codec, Codec) and any(map(needs_writer, codec.type.reachable)):
-        with suppress(*INVALID):  # as for a dict whose keys are records
+        with suppress(*INVALID):  # as for a dict whose keys are composites
             return msgspec.msgpack.decode(codec.dump(result))
     return result
 

@@ -97,7 +97,7 @@ def _parse(name: str, text: str, annotation: Any) -> object:
 
 
 def _check_fields(name: str, text: str, annotation: Any) -> None:
-    """Refuse a field that a record lacks, because the decoder has silently dropped it."""
+    """Refuse a field that a composite lacks, because the decoder has silently dropped it."""
     try:
         fields = msgpack.encode(json.loads(text, parse_int=float))  # only the names matter
     except ValueError:  # a string without quotes

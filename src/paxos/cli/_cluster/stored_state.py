@@ -14,9 +14,9 @@ from paxos.objects._node.combined import with_objects
 from paxos.objects._node.empty_machine import EmptyMachine
 from paxos.runtime._backup.conversion import starts_with_records
 from paxos.runtime._backup.create import limits_of, machine_in, read_directory
+from paxos.runtime._backup.first_run import why_distrusted
 from paxos.runtime._backup.format import BackupChunks, read_backup
 from paxos.runtime._backup.merge import merge
-from paxos.runtime._backup.recorded import why_distrusted
 from paxos.runtime._backup.survivor import Survivor
 from paxos.state_machine._calls.sessions import DEFAULT_LIMITS, AddClass, decode_requests
 from paxos.state_machine._classes.application import StateMachine

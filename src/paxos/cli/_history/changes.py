@@ -71,8 +71,8 @@ def _overlaps(words: Words, path: Sequence[object]) -> bool:
 # The state of a class.
 
 
-class _Place(NamedTuple):
-    """A place in the state that is above, at or below the operator's path."""
+class _Location(NamedTuple):
+    """A part of the state that is above, at or below the operator's path."""
 
     outline: Outline
     words: Words
@@ -153,7 +153,7 @@ def of_tree(
     data: bytes, replaced: dict[int, bytes] | None, outline: Outline, words: Words
 ) -> Iterator[ShownChange]:
     """Describe the changes of a step. `replaced` is from its trail, if the node has that."""
-    root = _Place(outline, words)
+    root = _Location(outline, words)
     knows_all = replaced is not None and len(replaced) < MAX_REPLACED
     changes: list[Any] = msgpack.decode(data) if data else []
     for index, (kind, path, *rest) in enumerate(changes):
@@ -173,8 +173,8 @@ def of_tree(
             yield from _differences(place, old, *rest)
 
 
-def _differences(place: _Place, old: Node | None, new: Node) -> Iterator[ShownChange]:
-    """The log replaces a small container or record as a whole. Find the parts that differ."""
+def _differences(place: _Location, old: Node | None, new: Node) -> Iterator[ShownChange]:
+    """The log replaces a small container or composite as a whole. Find the parts that differ."""
     if old is not None and join(old) == join(new):
         return
     old_form, before = (None, {}) if old is None else _parts_of(place.outline, old)
@@ -202,7 +202,7 @@ def _is_told_by_parts(form: Form, before: dict[Step, Node], after: dict[Step, No
     return kept == [*after][: len(kept)]
 
 
-def _splice_between(place: _Place, old: list[Node], new: list[Node]) -> Iterator[ShownChange]:
+def _splice_between(place: _Location, old: list[Node], new: list[Node]) -> Iterator[ShownChange]:
     shared = min(len(old), len(new))
     start = 0
     while start < shared and join(old[start]) == join(new[start]):

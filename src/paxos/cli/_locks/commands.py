@@ -20,7 +20,7 @@ from paxos.cli._shell.output import FAILED, OK, Answer, Output, encode_json, wri
 from paxos.objects import FaultError, HeldLock, LockLostError, UnavailableError
 from paxos.objects._client.cluster import ObjectCluster, connect
 from paxos.objects._leases.locks import LEASE_DURATION
-from paxos.objects._machine.records import Contender, LockInfo
+from paxos.objects._machine.structs import Contender, LockInfo
 
 UNAVAILABLE = 69
 BUSY = 75

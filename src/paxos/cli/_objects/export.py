@@ -18,8 +18,8 @@ from paxos.objects._client.client import ObjectClient
 from paxos.objects._containers.base import first_that_fit
 from paxos.objects._machine.keys import TRANSIENT
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.records import Exported
 from paxos.objects._machine.state import ONLY
+from paxos.objects._machine.structs import Exported
 from paxos.objects._queues.job_list import read_jobs
 from paxos.runtime import Cluster
 from paxos.runtime._client.inquiries import ask_applied_below

@@ -35,7 +35,7 @@ from paxos.objects._leases.lease_client import priority_of
 from paxos.objects._leases.lock_handle import Holding
 from paxos.objects._leases.locks import LEASE_DURATION, Locks
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.records import RawChange, Watched
+from paxos.objects._machine.structs import RawChange, Watched
 from paxos.objects._node.empty_machine import EmptyMachine
 from paxos.objects._values.past_reads import PastReads
 from paxos.objects._waiting.waits import Waits

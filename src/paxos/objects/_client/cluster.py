@@ -34,8 +34,8 @@ from paxos.objects._leases.lock_handle import HeldLock, Holding
 from paxos.objects._leases.locks import LEASE_DURATION, calling_task
 from paxos.objects._leases.named_locks import Election, ReadWriteLock
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.records import Claim, Contender, LockInfo, ObjectInfo, semaphore_of
 from paxos.objects._machine.state import LARGEST
+from paxos.objects._machine.structs import Claim, Contender, LockInfo, ObjectInfo, semaphore_of
 from paxos.objects._node.empty_machine import EmptyMachine
 from paxos.objects._queues.queues import Queue, QueueOptions, receive_from, receive_many_from
 from paxos.objects._transactions.driver import Attempt

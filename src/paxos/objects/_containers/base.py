@@ -16,7 +16,7 @@ from paxos.objects._containers.lifetimes import lifetime_of
 from paxos.objects._containers.protocols import NoOperators
 from paxos.objects._leases.lock_handle import Holding
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.records import Page, Watched
+from paxos.objects._machine.structs import Page, Watched
 from paxos.objects._transactions.driver import Attempt
 from paxos.objects._values.key_classes import why_keys_are_missed
 from paxos.objects._values.limits import HEADER_BYTES, check_name
@@ -128,8 +128,8 @@ class SharedObject(Named, NoOperators):
         """The transaction of this object, if its writes need no read, nor any state of a client."""
         check_name(self._name)
         cluster = cast("ObjectClient | Attempt", self._cluster)
-        has_records = any(coder.classes for coder in self._coders)
-        return cluster if isinstance(cluster, Attempt) and not has_records else None
+        has_composites = any(coder.classes for coder in self._coders)
+        return cluster if isinstance(cluster, Attempt) and not has_composites else None
 
     async def _stored_key(
         self, key: object, *, to_store: bool = False, stale: bool = False, is_checked: bool = False

@@ -26,7 +26,7 @@ from paxos.objects._leases.ephemeral_keys import EphemeralKeys
 from paxos.objects._leases.lease_requests import BatchRequest, ClaimState, LockRequest, Release
 from paxos.objects._leases.pending_call import RETRY_DELAY, PendingCall, Refusal
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.records import PLAIN, Batch, Retry, Terms
+from paxos.objects._machine.structs import PLAIN, Batch, Retry, Terms
 from paxos.state_machine._classes.application import Call
 from paxos.timing import NEVER
 

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.records import Batch, Source, Taken
+from paxos.objects._machine.structs import Batch, Source, Taken
 from paxos.state_machine._classes.application import Call
 from paxos.timing import NEVER
 

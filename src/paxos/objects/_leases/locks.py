@@ -39,8 +39,8 @@ from paxos.objects._leases.lease_requests import BatchRequest, LockRequest
 from paxos.objects._leases.lock_handle import HeldLock, UnavailableError
 from paxos.objects._leases.pending_call import RETRY_DELAY
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.records import PLAIN, READ, Retry, Source, Terms
 from paxos.objects._machine.state import LARGEST
+from paxos.objects._machine.structs import PLAIN, READ, Retry, Source, Terms
 from paxos.objects._queues.queue_hints import QueueHints
 from paxos.objects._values.limits import check_name
 from paxos.state_machine._errors import CommandError

@@ -10,7 +10,7 @@ from paxos.objects._client.names import Named, lock_name
 from paxos.objects._leases.handles import OnLost
 from paxos.objects._leases.lock_handle import HeldLock
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.records import READ, WRITE, Claim
+from paxos.objects._machine.structs import READ, WRITE, Claim
 from paxos.runtime._client.log_client import answers
 from paxos.state_machine._types.serializers import Timeout, check_seconds
 lazy from paxos.objects._client.client import ObjectClient

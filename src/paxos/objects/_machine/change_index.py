@@ -9,9 +9,9 @@ from collections import OrderedDict, defaultdict
 from typing import Final
 
 from paxos._engine.calls.long_poll import Touched
-from paxos.objects._machine.records import RawChange
 from paxos.objects._machine.searches import Searches
 from paxos.objects._machine.sorted_keys import KeyIndexes
+from paxos.objects._machine.structs import RawChange
 
 MAX_NAMES: Final = 16_384
 """For how many objects the index remembers the latest change that has left the history."""

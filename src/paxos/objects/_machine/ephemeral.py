@@ -12,8 +12,8 @@ from collections.abc import Iterator
 from itertools import islice
 
 from paxos.objects._machine.keys import KeyStore
-from paxos.objects._machine.records import Stored
 from paxos.objects._machine.state import digest_of, fingerprint
+from paxos.objects._machine.structs import Stored
 from paxos.objects._machine.timers import KEY
 from paxos.state_machine._classes.application import command, validates_first
 

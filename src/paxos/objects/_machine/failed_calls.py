@@ -107,7 +107,7 @@ def key_text(timer: Timer) -> str:
 
 
 def _call_text(call: bytes) -> str:
-    with suppress(TypeError, *UNREADABLE):  # such as a dict whose keys are records
+    with suppress(TypeError, *UNREADABLE):  # such as a dict whose keys are composites
         decoded = msgpack.decode(call)
         if call[:1] == NAMED:
             ((name, given),) = decoded.items()

@@ -12,8 +12,8 @@ from msgspec.structs import replace
 from paxos.objects._machine.downtime import DowntimeStore
 from paxos.objects._machine.epochs import HiddenKey, lane_of
 from paxos.objects._machine.keys import KeyStore
-from paxos.objects._machine.records import Stored
 from paxos.objects._machine.state import SAFE_DEFAULTS, Timer
+from paxos.objects._machine.structs import Stored
 from paxos.objects._machine.timers import KEY
 from paxos.state_machine._classes.application import command
 

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Final, cast
 
 from paxos._history.change_limits import TRIMS_IN_BATCHES, history_limits
 from paxos.objects._machine.change_index import ChangeIndex
-from paxos.objects._machine.records import Page, RawChange, Watched
 from paxos.objects._machine.searches import is_remembered, topic_of
 from paxos.objects._machine.sorted_keys import HEADER_BYTES
 from paxos.objects._machine.state import (
@@ -17,6 +16,7 @@ from paxos.objects._machine.state import (
     size_of,
     size_of_all,
 )
+from paxos.objects._machine.structs import Page, RawChange, Watched
 from paxos.objects._machine.views import Source
 from paxos.state_machine._classes.application import query, validates_first
 

@@ -4,7 +4,6 @@ from typing import Final
 
 from msgspec.msgpack import decode, encode
 
-from paxos.objects._machine.records import Stored
 from paxos.objects._machine.state import (
     ITEM_BYTES,
     LARGEST,
@@ -14,6 +13,7 @@ from paxos.objects._machine.state import (
     fingerprint,
     size_of,
 )
+from paxos.objects._machine.structs import Stored
 from paxos.objects._machine.timers import KEY
 from paxos.state_machine._classes.application import command, query, validates_first
 from paxos.state_machine._errors import CommandError

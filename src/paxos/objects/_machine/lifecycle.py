@@ -15,10 +15,10 @@ from paxos.objects._machine.history import HistoryStore
 from paxos.objects._machine.locks import QUEUE
 from paxos.objects._machine.overdue import OverdueStore
 from paxos.objects._machine.queues import line_of
-from paxos.objects._machine.records import Stored, Taken
 from paxos.objects._machine.state import (
     Timer,
 )
+from paxos.objects._machine.structs import Stored, Taken
 from paxos.objects._machine.suspects import SuspectStore
 from paxos.objects._machine.timers import LEASE, timer_of
 

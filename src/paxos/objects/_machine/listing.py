@@ -7,8 +7,8 @@ from typing import Final
 from paxos.objects._machine.keys import TRANSIENT, KeyStore
 from paxos.objects._machine.queue_admin import QueueAdminStore
 from paxos.objects._machine.queues import item_key
-from paxos.objects._machine.records import Exported, ObjectInfo, Stored
 from paxos.objects._machine.state import ITEM_BYTES, ONLY, size_of
+from paxos.objects._machine.structs import Exported, ObjectInfo, Stored
 from paxos.state_machine._classes.application import query, validates_first
 
 MAX_SKIPPED: Final = 20_000

@@ -7,13 +7,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from paxos.objects._machine.records import Claim, Contender, LockInfo, LockLease, QueuedClaim
 from paxos.objects._machine.state import (
     LARGEST,
     SAFE_DEFAULTS,
     ObjectState,
     size_of,
 )
+from paxos.objects._machine.structs import Claim, Contender, LockInfo, LockLease, QueuedClaim
 from paxos.objects._machine.timers import timer_of
 from paxos.state_machine._classes.application import command, query, validates_first
 from paxos.state_machine._errors import CommandError

@@ -16,8 +16,8 @@ from paxos.objects._machine.integrations import IntegrationStore
 from paxos.objects._machine.lifecycle import Lifecycle
 from paxos.objects._machine.listing import Listing
 from paxos.objects._machine.many_keys import ManyKeys
-from paxos.objects._machine.records import Taken
 from paxos.objects._machine.state import BULK_WRITES
+from paxos.objects._machine.structs import Taken
 from paxos.objects._machine.transactions import TransactionStore
 
 

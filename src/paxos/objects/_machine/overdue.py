@@ -12,8 +12,8 @@ from paxos._engine.leadership.wall_clocks import MAX_RECORD_AGE, Reading
 from paxos.objects._machine.downtime import age_of
 from paxos.objects._machine.epochs import MAX_GAP, Epoch, lane_of
 from paxos.objects._machine.gaps import GapStore
-from paxos.objects._machine.records import Stored
 from paxos.objects._machine.state import Timer
+from paxos.objects._machine.structs import Stored
 from paxos.objects._machine.timers import KEY, LEASE, RESOLUTION
 
 

@@ -5,8 +5,8 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from paxos.objects._machine.queues import DELAYED, QueueStore, item_key
-from paxos.objects._machine.records import Stored
 from paxos.objects._machine.state import digest_of, size_of
+from paxos.objects._machine.structs import Stored
 from paxos.state_machine._classes.application import command, query
 
 CHECKSUM_BYTES: Final = 4

@@ -11,7 +11,14 @@ from msgspec.structs import replace
 
 from paxos.objects._machine.keys import KeyStore
 from paxos.objects._machine.locks import QUEUE, LockStore
-from paxos.objects._machine.records import (
+from paxos.objects._machine.state import (
+    BULK_WRITES,
+    LARGEST,
+    SAFE_DEFAULTS,
+    QueueMarks,
+    Timer,
+)
+from paxos.objects._machine.structs import (
     Batch,
     QueuedClaim,
     QueueStats,
@@ -19,13 +26,6 @@ from paxos.objects._machine.records import (
     Source,
     Stored,
     Taken,
-)
-from paxos.objects._machine.state import (
-    BULK_WRITES,
-    LARGEST,
-    SAFE_DEFAULTS,
-    QueueMarks,
-    Timer,
 )
 from paxos.state_machine._classes.application import command, query, validates_first
 from paxos.state_machine._errors import CommandError
@@ -237,7 +237,7 @@ class QueueStore(KeyStore, LockStore):
     @validates_first()
     @query
     def delivery(self, lease: int, number: int) -> Taken | None:
-        """Like `item`, but return the whole record."""
+        """Like `item`, but return the whole struct."""
         return self._taken_by(lease).get(number)
 
     @validates_first()

@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from paxos._engine.calls.long_poll import Touched
-from paxos.objects._machine.records import RawChange
 from paxos.objects._machine.sorted_keys import text_of
+from paxos.objects._machine.structs import RawChange
 
 MAX_SEARCHES: Final = 32_768
 """How many prefixes are remembered. The watchers of a forgotten one search again."""

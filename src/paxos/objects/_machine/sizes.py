@@ -7,14 +7,14 @@ The overheads are those of 64-bit CPython: `benchmarks/full_cluster.py` checks t
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from paxos.objects._machine.records import LockLease, Stored, Taken
+from paxos.objects._machine.structs import LockLease, Stored, Taken
 from paxos.state_machine._classic.journal import Journal
 
 ENTRY_BYTES: Final = 150
 """The headers of a key and its value, and their place in a dict."""
 
 TAKEN_BYTES: Final = 500
-"""The record of a taken item, and its claim."""
+"""The struct of a taken item, and its claim."""
 
 LARGE_BYTES: Final = 64 << 10
 """Smaller objects are never listed among the largest, so that listing need not visit them."""

@@ -8,7 +8,7 @@ from collections.abc import Collection
 from itertools import count, islice
 from typing import Any, Final
 
-from paxos.objects._machine.records import RawChange
+from paxos.objects._machine.structs import RawChange
 
 MAX_KEYS: Final = 2_000_000
 """The total keys of all indexes, at about 200 bytes each. Only a single larger one exceeds this."""

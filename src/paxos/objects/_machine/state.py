@@ -24,8 +24,8 @@ from paxos._engine.leadership.wall_clocks import Mark, Reading
 from paxos.objects._machine.change_index import ChangeIndex
 from paxos.objects._machine.epochs import Epoch, HiddenKey
 from paxos.objects._machine.local_clock import LocalClock
-from paxos.objects._machine.records import LockLease, QueuedClaim, RawChange, Retry, Stored, Taken
 from paxos.objects._machine.sizes import Sizes
+from paxos.objects._machine.structs import LockLease, QueuedClaim, RawChange, Retry, Stored, Taken
 from paxos.objects._machine.takers import Takers
 from paxos.objects._machine.views import Views
 from paxos.state_machine._classes.application import TypedStateMachine

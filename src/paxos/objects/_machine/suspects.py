@@ -8,8 +8,8 @@ whichever of the two comes second is postponed.
 from typing import Final, NamedTuple
 
 from paxos.objects._machine.queues import DELAYED, QueueStore, is_spent
-from paxos.objects._machine.records import Retry, Taken
 from paxos.objects._machine.state import RunningSuspect, digest_of
+from paxos.objects._machine.structs import Retry, Taken
 
 MAX_SUSPECTS: Final = 10_000
 """How many suspects are remembered. One that is cancelled or deleted leaves only by this limit."""

@@ -6,7 +6,7 @@ command that is undone does not make it wrong.
 
 from collections.abc import Mapping
 
-from paxos.objects._machine.records import LockLease
+from paxos.objects._machine.structs import LockLease
 
 SPARE_ROOM = 1024
 """How many entries the index may gain, beyond one per lease, before it is discarded."""

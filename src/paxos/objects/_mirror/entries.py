@@ -8,7 +8,7 @@ neither another thread nor a fork can interrupt it.
 from contextlib import suppress
 from itertools import islice
 
-from paxos.objects._machine.records import RawChange
+from paxos.objects._machine.structs import RawChange
 
 
 class LocalEntries:

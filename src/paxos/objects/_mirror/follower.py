@@ -10,7 +10,7 @@ from typing import Final, NoReturn
 
 from paxos.errors import FaultError, PaxosError
 from paxos.objects._client.client import ObjectClient
-from paxos.objects._machine.records import Watched
+from paxos.objects._machine.structs import Watched
 from paxos.objects._mirror.entries import LocalEntries
 from paxos.objects._waiting.reader import RETRY_DELAY, ObjectReader, Step, Steps
 from paxos.runtime._client.client_driver import connection_problems

@@ -22,7 +22,7 @@ from paxos.objects._node.empty_machine import EmptyMachine
 from paxos.objects._node.memory import adds_data, largest_of, usage_of
 from paxos.objects._node.record_host import ObjectsHost
 from paxos.objects._node.ticking import start_clock
-from paxos.state_machine._calls.composite import Composite, TimerCounts, Usage
+from paxos.state_machine._calls.combined import Combined, TimerCounts, Usage
 from paxos.state_machine._classes.application import StateMachine, TypedStateMachine, name_of
 from paxos.state_machine._classes.collisions import check_identity
 from paxos.state_machine._classes.key_values import KeyValues
@@ -47,7 +47,7 @@ if TYPE_CHECKING:
 MARK: Final = OBJECTS_MARK
 
 
-class MachineWithObjects(StateMachine, Topics, Composite):
+class MachineWithObjects(StateMachine, Topics, Combined):
     """Your state machine together with the objects. `with_objects` creates a subclass of this.
 
     `version` and `active_version` encode one number for each of the two: see `version_of`.

@@ -8,7 +8,7 @@ from msgspec.structs import asdict
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import ONLY
 from paxos.objects._machine.timers import KEY
-from paxos.state_machine._calls.composite import Usage
+from paxos.state_machine._calls.combined import Usage
 from paxos.state_machine._classes.application import command_table_of
 from paxos.state_machine._errors import CommandError
 

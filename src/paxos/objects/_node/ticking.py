@@ -23,7 +23,7 @@ from paxos.objects._machine.local_clock import LocalClock
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.state import SAFE_DEFAULTS, Wait
 from paxos.objects._machine.timers import LEASE, LONGEST_TICK, RESOLUTION, waited_for
-from paxos.state_machine._calls.composite import Composite
+from paxos.state_machine._calls.combined import Combined
 from paxos.state_machine._calls.sessions import ClientRequest, encode_request
 from paxos.state_machine._classes.application import Call
 from paxos.state_machine._types.versions import OBJECTS_MARK
@@ -240,7 +240,7 @@ async def ticking(server: LogServer) -> AsyncGenerator[None]:
     Raises:
         MisuseError: The node has no objects.
     """
-    if not isinstance(server.replica.machine, Composite):
+    if not isinstance(server.replica.machine, Combined):
         raise MisuseError("this node has no objects: pass `with_objects(...)` to `serve_log`")
     yield
 
@@ -329,6 +329,6 @@ class _Clock(LocalClock):
     @property
     def _objects(self) -> Objects:
         machine = self._server.replica.machine  # loading a snapshot replaces it
-        assert isinstance(machine, Composite)  # noqa: S101 - only such a machine starts a clock
+        assert isinstance(machine, Combined)  # noqa: S101 - only such a machine starts a clock
         objects: Objects = machine.objects
         return objects

@@ -31,8 +31,8 @@ from paxos.objects._leases.locks import TakenItem, retrying
 from paxos.objects._leases.pending_call import RETRY_DELAY
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.queues import MAX_BATCH
-from paxos.objects._machine.records import Retry, Source
 from paxos.objects._machine.state import LARGEST
+from paxos.objects._machine.structs import Retry, Source
 from paxos.objects._queues.queue_hints import MAX_REMEMBERED, QueueHint
 from paxos.objects._values.stored_coder import StoredCoder
 from paxos.objects._waiting.semaphore import FifoSemaphore

@@ -17,8 +17,8 @@ from paxos.objects._leases.handles import ReceivedJob
 from paxos.objects._leases.lock_handle import Holding
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.queues import default_retry
-from paxos.objects._machine.records import QueueStats, Retry
 from paxos.objects._machine.state import LARGEST
+from paxos.objects._machine.structs import QueueStats, Retry
 from paxos.objects._queues.delivery import Consumer, Receiver
 from paxos.objects._queues.job_list import JobInfo, JobState, cancel_call, move_items, read_jobs
 from paxos.objects._queues.popping import Popper

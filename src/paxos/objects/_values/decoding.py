@@ -101,5 +101,5 @@ async def readable[T](
 def _without_type(data: bytes) -> object:
     try:
         return msgpack.decode(data)
-    except (TypeError, *UNREADABLE):  # for example, a dict with records as keys
+    except (TypeError, *UNREADABLE):  # for example, a dict with composites as keys
         return data

@@ -1,6 +1,6 @@
 """What a client remembers of its reads, so that a later write loses nothing that it did not know.
 
-Only keys whose values have records are remembered, and only by their hashes. Beyond the limits,
+Only keys whose values have composites are remembered, and only by their hashes. Beyond the limits,
 more keys count as read than were: keeping a field is safer than dropping it.
 """
 

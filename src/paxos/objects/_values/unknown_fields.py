@@ -1,15 +1,16 @@
 """Keeps the fields that this code does not know when it reads a value and writes it back.
 
-During a rolling deploy, old code reads values to which new code has added fields. Each record that
-it writes gets the unknown fields of the record that it came from, which is the first of these:
+During a rolling deploy, old code reads values to which new code has added fields. Each composite
+that it writes gets the unknown fields of the composite that it came from, which is the first of
+these:
 
 1. The same Python object, if it was read.
-2. The record of the same class that was in its place: under the same key, or in the same field.
+2. The composite of the same class that was in its place: under the same key, or in the same field.
 3. In a list or set, where items can move, an equal item.
 
-Any other record is new. If a new record appears while one of its class disappears with unknown
-fields, it may be a changed copy. That is refused, because the fields would be lost, unless the
-class lists them all in `__paxos_removed__`.
+Any other composite is new. If a new composite appears while one of its class disappears with
+unknown fields, it may be a changed copy. That is refused, because the fields would be lost, unless
+the class lists them all in `__paxos_removed__`.
 """
 
 from collections import Counter, deque
@@ -36,9 +37,9 @@ class _Stored(NamedTuple):
 
 
 class _Fields(NamedTuple):
-    """The class of a record, and its unknown fields."""
+    """The class of a composite, and its unknown fields."""
 
-    record_class: Any
+    composite_class: Any
     unknown: tuple[tuple[Slot, bytes], ...]
 
 
@@ -57,16 +58,16 @@ class UnknownFields:
         """Reads without unknown fields. They cost nothing more, unless another read has some."""
 
         self._origins: dict[int, list[ValueNode]] = {}
-        """The records and collections that were read, by the ID of their Python object."""
+        """The composites and collections that were read, by the ID of their Python object."""
 
         self._lost = Counter[_Fields]()
-        """How many records with these fields were replaced, minus how many were written."""
+        """How many composites with these fields were replaced, minus how many were written."""
 
         self._found_in: dict[_Fields, str] = {}
-        """The name of the object in which such a record was last replaced."""
+        """The name of the object in which such a composite was last replaced."""
 
         self._new_classes = set[object]()
-        """The classes of the written records that have no origin."""
+        """The classes of the written composites that have no origin."""
 
     def read(
         self, name: str, key: bytes, coder: StoredCoder[Any], data: bytes, value: object
@@ -143,7 +144,7 @@ class UnknownFields:
         self, name: str, key: bytes | None, coder: StoredCoder[Any], data: bytes, value: object
     ) -> bytes:
         """Return `data`, which encodes `value`, with its unknown fields. A queue has no key."""
-        if not coder.classes and not self._has_unknown:  # `Any` can hold a record too
+        if not coder.classes and not self._has_unknown:  # `Any` can hold a composite too
             return data
         if self._has_unknown:
             old = None  # the parsed value that was in this place
@@ -159,15 +160,16 @@ class UnknownFields:
     def check(self) -> None:
         """Raise `MisuseError` if the writes so far may have lost unknown fields."""
         for fields, count in self._lost.items():
-            record_class = fields.record_class
-            if count <= 0 or record_class not in self._new_classes:
+            composite_class = fields.composite_class
+            if count <= 0 or composite_class not in self._new_classes:
                 continue
-            removed = frozenset(map(msgpack.encode, removed_from(record_class)))
+            removed = frozenset(map(msgpack.encode, removed_from(composite_class)))
             names = ", ".join(name_of(slot) for slot, _ in fields.unknown if slot not in removed)
             if names:
                 raise MisuseError(
                     f"{self._found_in[fields]!r} has a record of the class "
-                    f"{record_class.__name__} with fields that this code does not know ({names}). "
+                    f"{composite_class.__name__} with fields that this code does not know "
+                    f"({names}). "
                     "Its replacement cannot be matched to it, and would lose them. Change the "
                     "record in place, or upgrade this client. If they were removed from the "
                     "class, list them in `__paxos_removed__`"
@@ -197,7 +199,7 @@ class UnknownFields:
         return found[0] if len(found) == 1 else None
 
     def _with_actual_type(self, node: ValueNode) -> ValueNode:
-        """Parse a value that is declared as `Any` again, to find the records in it."""
+        """Parse a value that is declared as `Any` again, to find the composites in it."""
         origin = self._origin(node)
         if origin is not None and origin.type is not None:
             return parse(origin.type, node.data, node.value)
@@ -223,7 +225,7 @@ class UnknownFields:
         merged_fields = self._merge_by_place(new.children, old.children)
         if old.unknown:
             self._lost[_fields_of(old)] -= 1  # they are written again, so they are not lost
-        return _encode_record(new, merged_fields, old)
+        return _encode_composite(new, merged_fields, old)
 
     def _merge_by_place(
         self, new: dict[Hashable, ValueNode], old: dict[Hashable, ValueNode]
@@ -289,8 +291,8 @@ def differs_only_in_defaults(coder: StoredCoder[Any], found: bytes, expected: by
     return matches_some_reading(_tree_of(coder, expected), first, second)
 
 
-def _encode_record(new: ValueNode, slots: dict[Any, bytes], old: ValueNode) -> bytes:
-    """Encode a record or tuple from its merged fields, and the unknown fields of its origin."""
+def _encode_composite(new: ValueNode, slots: dict[Any, bytes], old: ValueNode) -> bytes:
+    """Encode a composite or tuple from its merged fields, and the unknown fields of its origin."""
     is_unchanged = all(slots[slot] == child.data for slot, child in new.children.items())
     if is_unchanged and not old.unknown:
         return new.data
@@ -300,7 +302,7 @@ def _encode_record(new: ValueNode, slots: dict[Any, bytes], old: ValueNode) -> b
     elif not old.unknown:  # otherwise, an omitted default would look like a renamed field
         still_default = [slot for slot in new.omitted if slots[slot] == new.children[slot].data]
         slots = {slot: data for slot, data in slots.items() if slot not in still_default}
-    return encoded.record_of(slots | old.unknown | new.unknown)  # a model may have extra fields
+    return encoded.from_slots(slots | old.unknown | new.unknown)  # a model may have extra fields
 
 
 def _has_unknown(coder: StoredCoder[Any], data: bytes, value: object) -> bool:
@@ -314,11 +316,11 @@ def _tree_of(coder: StoredCoder[Any], data: bytes) -> ValueNode:
 
 
 def _is_alike(old: ValueNode, new: ValueNode) -> bool:
-    """Whether both are records of one class, or collections of one sort."""
+    """Whether both are composites of one class, or collections of one sort."""
     if old.type is None or encoded.is_map(old.data) != encoded.is_map(new.data):
         return False
     return old.cls == new.cls
 
 
-def _fields_of(record: ValueNode) -> _Fields:
-    return _Fields(record.cls, tuple(record.unknown.items()))
+def _fields_of(composite: ValueNode) -> _Fields:
+    return _Fields(composite.cls, tuple(composite.unknown.items()))

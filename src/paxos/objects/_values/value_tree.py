@@ -31,7 +31,7 @@ _WRITER: Final = Writer(encode_part, None)
 
 @dataclass(eq=False)
 class ValueNode:
-    """A record, a collection or a scalar within an encoded value."""
+    """A composite, a collection or a scalar within an encoded value."""
 
     data: bytes
     type: Type | None = None
@@ -41,7 +41,7 @@ class ValueNode:
     """The Python object that `data` encodes, if it is known."""
 
     children: dict[Hashable, ValueNode] = field(default_factory=dict[Hashable, "ValueNode"])
-    """The known fields of a record by slot, the values of a dict by the `known` of their keys, or
+    """A composite's known fields by slot, the values of a dict by the `known` of their keys, or
     the items of any other collection by index.
     """
 
@@ -49,10 +49,10 @@ class ValueNode:
     """The keys of a dict."""
 
     unknown: dict[Slot, bytes] = field(default_factory=dict[Slot, bytes])
-    """The fields of a record that its type lacks."""
+    """The fields of a composite that its type lacks."""
 
     omitted: list[Slot] = field(default_factory=list[Slot])
-    """The fields of a record that `data` lacks. `children` has their defaults."""
+    """The fields of a composite that `data` lacks. `children` has their defaults."""
 
     @property
     def is_untyped(self) -> bool:
@@ -65,7 +65,7 @@ class ValueNode:
 
     @cached_property
     def cls(self) -> object:
-        """The class of a record, or None."""
+        """The class of a composite, or None."""
         return self.type.composite.cls if isinstance(self.type, CompositeType) else None
 
     @cached_property
@@ -79,7 +79,7 @@ class ValueNode:
         return self.cls, children
 
     def walk(self) -> Iterator[ValueNode]:
-        """Yield this node and all records and collections in it."""
+        """Yield this node and all composites and collections in it."""
         nodes: list[ValueNode] = [self]
         for node in nodes:  # grows during the loop
             if node.type is not None:
@@ -109,7 +109,7 @@ def parse(declared: Type, data: bytes, value: Any = None) -> ValueNode:
 
 
 def infer_type(value: object) -> Type:
-    """Return the type of a record, or of a collection whose items may be anything."""
+    """Return the type of a composite, or of a collection whose items may be anything."""
     if isinstance(value, dict):  # such as a subclass
         return describe(dict)
     try:
@@ -161,11 +161,11 @@ def _encode_default(owner: object, declared: Field, value: object) -> bytes:
     return rewritten(data, declared.type, Names.OWN, Names.STORED)
 
 
-def _field_values(record: Any) -> Fields:
-    """Return the fields of a record by name, or nothing if its Python object is not known."""
-    if hasattr(record, "_asdict"):  # a named tuple
-        return dict(record._asdict())
-    return fields_of(record) or {}
+def _field_values(composite: Any) -> Fields:
+    """Return the fields of a composite by name, or nothing if its Python object is not known."""
+    if hasattr(composite, "_asdict"):  # a named tuple
+        return dict(composite._asdict())
+    return fields_of(composite) or {}
 
 
 def _parse_entries(node: ValueNode, declared: Type, values: Mapping[bytes, object]) -> None:

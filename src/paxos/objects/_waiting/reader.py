@@ -15,8 +15,8 @@ from typing import Any, Final, NoReturn, TypeAlias
 from paxos._engine.pacing.defaults import LARGEST_COMMAND_BYTES
 from paxos.errors import FaultError
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.records import Page, RawChange, Watched
 from paxos.objects._machine.state import ITEM_BYTES, size_of_all
+from paxos.objects._machine.structs import Page, RawChange, Watched
 from paxos.objects._mirror.entries import LocalEntries
 from paxos.state_machine._classes.application import Call
 

@@ -17,7 +17,7 @@ from msgspec.msgpack import encode
 from paxos.errors import MisuseError
 from paxos.objects._client.deadlines import no_change_error
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.records import Watched
+from paxos.objects._machine.structs import Watched
 from paxos.objects._waiting.query_polls import QueryPolls, fail, wake
 from paxos.objects._waiting.semaphore import FifoSemaphore
 from paxos.objects._waiting.watch import CLOSED, ChangePoller, WatchedChanges

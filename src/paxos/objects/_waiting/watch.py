@@ -8,7 +8,7 @@ from itertools import accumulate, chain
 from typing import Any, Final, TypeAlias
 
 from paxos.errors import MisuseError
-from paxos.objects._machine.records import RawChange, Watched
+from paxos.objects._machine.structs import RawChange, Watched
 from paxos.objects._waiting.query_polls import fail, fail_after
 from paxos.timing import NEVER
 

@@ -6,8 +6,8 @@ The Markdown file of the same name has the rules.
 
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.queues import QueueStore
-from paxos.objects._machine.records import Retry, Stored, Taken
 from paxos.objects._machine.state import BULK_WRITES
+from paxos.objects._machine.structs import Retry, Stored, Taken
 from paxos.state_machine._classes.application import command
 
 

@@ -17,8 +17,8 @@ from paxos.objects._machine.keys import KeyStore
 from paxos.objects._machine.locks import LockStore
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.many_keys import ManyKeys
-from paxos.objects._machine.records import QueuedClaim, RawChange, Stored, Taken
 from paxos.objects._machine.state import BULK_WRITES, Wait
+from paxos.objects._machine.structs import QueuedClaim, RawChange, Stored, Taken
 from paxos.objects._machine.timers import TimerStore
 from paxos.objects._machine.transactions import PlainWrite, Reads, TransactionStore
 from paxos.objects._node.ticking import Ticker

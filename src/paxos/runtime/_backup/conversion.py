@@ -9,7 +9,7 @@ from paxos.log.entries import Commands
 from paxos.runtime._backup.format import BackupError
 from paxos.runtime._backup.merge import Merged, merge
 from paxos.runtime._backup.survivor import Survivor
-from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._calls.combined import own_machine
 from paxos.state_machine._calls.sessions import StartRecords, decode_requests
 from paxos.state_machine._classes.application import StateMachine, name_of
 from paxos.state_machine._declarations.backing import HEAD

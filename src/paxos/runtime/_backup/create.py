@@ -39,6 +39,7 @@ from paxos.runtime._backup.conversion import (
     require_class,
 )
 from paxos.runtime._backup.database import database_in, pinned
+from paxos.runtime._backup.first_run import check_replay, why_distrusted
 from paxos.runtime._backup.format import (
     BackupError,
     File,
@@ -49,7 +50,6 @@ from paxos.runtime._backup.format import (
 )
 from paxos.runtime._backup.merge import Merged, UnmatchedEntryError, require_one_cluster
 from paxos.runtime._backup.metadata import LogBackup
-from paxos.runtime._backup.recorded import check_replay, why_distrusted
 from paxos.runtime._backup.round_trip import checked_chunks
 from paxos.runtime._backup.scratch import scratch_dir
 from paxos.runtime._backup.survivor import Survivor, newest_state

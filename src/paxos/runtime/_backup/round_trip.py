@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable
 from itertools import zip_longest
 
-from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._calls.combined import own_machine
 from paxos.state_machine._classes.application import StateMachine, TypedStateMachine
 from paxos.state_machine._disk.stored import disk_machine_in, fitted
 from paxos.state_machine._errors import words

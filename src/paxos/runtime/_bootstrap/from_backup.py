@@ -27,7 +27,7 @@ from paxos.runtime._data_dir.machine import place_in
 from paxos.runtime._driver.disk_thread import on_the_loop
 from paxos.runtime._driver.loading import made_on_the_loop, read_on_the_loop, restore
 from paxos.runtime._recovery.recover import OtherMachineError
-from paxos.state_machine._calls.composite import Composite
+from paxos.state_machine._calls.combined import Combined
 from paxos.state_machine._classes.application import StateMachine, name_of
 from paxos.state_machine._database.storage import STORAGE_DIR, Place
 from paxos.state_machine._disk import stored
@@ -96,7 +96,7 @@ def _begin_new_cluster(machine: StateMachine, position: int) -> None:
         machine.run_kept(partial(machine.on_new_cluster, position))
         return
     recorded.begin_new_cluster(position)
-    if isinstance(machine, Composite):
+    if isinstance(machine, Combined):
         machine.on_new_cluster(position)
 
 

@@ -13,7 +13,7 @@ from paxos._wire.reports import MemoryReport
 from paxos.errors import FaultError
 from paxos.runtime._capacity.memory_report import describe_memory
 from paxos.runtime._capacity.process_memory import MemoryLimit
-from paxos.state_machine._calls.composite import Composite
+from paxos.state_machine._calls.combined import Combined
 from paxos.state_machine._errors import causes_of
 from paxos.timing import NEVER
 
@@ -40,7 +40,7 @@ class MemoryMonitor:
     def report(self) -> MemoryReport:
         """Return the current figures."""
         machine = self._service.replica.machine
-        if not isinstance(machine, Composite):
+        if not isinstance(machine, Combined):
             return MemoryReport(self._limit.used(), self._limit.size, 0, 0, {})
         quota = self._service.quota
         sizes = machine.largest_objects(MAX_LISTED)

@@ -8,7 +8,7 @@ from typing import Final, TypeAlias
 from weakref import WeakKeyDictionary
 from zlib import crc32
 
-from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._calls.combined import own_machine
 from paxos.state_machine._classes.application import StateMachine
 
 Ids: TypeAlias = Mapping[str, float]

@@ -24,7 +24,7 @@ from paxos._history.running_rules import hosts_machines
 from paxos.log.entries import Entry
 from paxos.runtime._capacity.allocator import release_free_memory
 from paxos.runtime._driver.disk_thread import is_off_the_loop, on_the_loop
-from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._calls.combined import own_machine
 from paxos.state_machine._classes.application import StateMachine, TypedStateMachine
 from paxos.state_machine._disk.machine import DiskStateMachine
 from paxos.state_machine._disk.stored import rows_of

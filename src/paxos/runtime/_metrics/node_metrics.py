@@ -16,7 +16,7 @@ from paxos.runtime._capacity.memory_report import describe_shortage
 from paxos.runtime._config.tls import first_expiry
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.runtime._metrics.readiness import reason_to_report
-from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._calls.combined import own_machine
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._replica.replica import Replica
 from paxos.state_machine._trust import Doubt

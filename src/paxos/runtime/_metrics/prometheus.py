@@ -27,7 +27,7 @@ from paxos.runtime._message_network.network import MessageEndpoint
 from paxos.runtime._metrics.node_metrics import MonitoredServer, Monitors
 from paxos.runtime._metrics.queue_lengths import QueueLengths, longest_queues
 from paxos.runtime._process.background_output import dropped_lines
-from paxos.state_machine._calls.composite import Composite, TimerCounts
+from paxos.state_machine._calls.combined import Combined, TimerCounts
 from paxos.state_machine._calls.journals import incidents_of
 from paxos.state_machine._types.versions import version_text
 
@@ -237,12 +237,12 @@ class Metrics(Collector):
     def _timers(self) -> Iterator[Metric]:
         server = self._server
         machine: object = server.replica.machine
-        counts = machine.timer_counts() if isinstance(machine, Composite) else TimerCounts(0, 0)
+        counts = machine.timer_counts() if isinstance(machine, Combined) else TimerCounts(0, 0)
         yield _gauge("paxos_timers", "Pending timers of your state machine.", counts.pending)
         yield CounterMetricFamily(
             "paxos_timer_failures", "Commands of timers that have failed.", value=counts.failed
         )
-        kept = machine.count_kept_timers() if isinstance(machine, Composite) else 0
+        kept = machine.count_kept_timers() if isinstance(machine, Combined) else 0
         yield _gauge("paxos_failed_timers", "Timers that wait for a retry after a bug.", kept)
 
     def _drops(self) -> Iterator[Metric]:

@@ -4,7 +4,7 @@ import asyncio
 from heapq import nlargest
 from typing import Any, Final, NamedTuple
 
-from paxos.state_machine._calls.composite import Composite
+from paxos.state_machine._calls.combined import Combined
 from paxos.state_machine._replica.replica import Replica
 
 MAX_QUEUES: Final = 200
@@ -26,13 +26,13 @@ class QueueLengths(NamedTuple):
 
 async def longest_queues(replica: Replica[Any]) -> QueueLengths:
     """Count the jobs of the longest queues, in steps. Among equals, the oldest are kept."""
-    if not isinstance(replica.machine, Composite):
+    if not isinstance(replica.machine, Combined):
         return QueueLengths({}, omitted=0)
     names = replica.machine.queue_names()
     longest: list[tuple[str, dict[str, int]]] = []
     total = 0
     for start in range(0, len(names), _QUEUES_PER_STEP):
-        machine: Composite = replica.machine  # a snapshot can replace it between two steps
+        machine: Combined = replica.machine  # a snapshot can replace it between two steps
         for name, jobs in machine.count_jobs(names[start : start + _QUEUES_PER_STEP]):
             total += 1
             if len(name) <= _MAX_NAME_LENGTH:

@@ -12,7 +12,7 @@ from paxos.runtime._monitors.class_report import (
     describe_inactive,
 )
 from paxos.runtime._monitors.clock_exchange import ClockExchange, timed_machine
-from paxos.state_machine._calls.composite import Composite, own_machine
+from paxos.state_machine._calls.combined import Combined, own_machine
 from paxos.state_machine._calls.journals import incidents_of
 from paxos.state_machine._disk.migrations import scripted_storage_of
 
@@ -33,7 +33,7 @@ class ClassMonitor:
         self._warned_version = 1
         self._was_frozen = False
         self._had_gap = False
-        needs_time = isinstance(service.replica.machine, Composite)
+        needs_time = isinstance(service.replica.machine, Combined)
         if needs_time or own_machine(service.replica.machine).version > 1:
             self._world.background.call_later(CHECK_INTERVAL, self._check)
 
@@ -56,7 +56,7 @@ class ClassMonitor:
 
     def _unconfirmed_gap(self) -> tuple[float, int]:
         machine: object = self._service.replica.machine
-        if not isinstance(machine, Composite):
+        if not isinstance(machine, Combined):
             return 0.0, 0
         gap = machine.objects.unconfirmed_gap()
         return gap.milliseconds / 1000, gap.timers

@@ -7,7 +7,7 @@ from paxos._engine.leadership.wall_clocks import WallClocks
 from paxos._engine.log_service import LogService
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.runtime._sockets import log_protocol as wire
-from paxos.state_machine._calls.composite import Composite
+from paxos.state_machine._calls.combined import Combined
 from paxos.timing import NEVER
 
 log = logging.getLogger("paxos.runtime")
@@ -16,10 +16,10 @@ REPORT_INTERVAL: Final = 5.0
 """Seconds between two reports of a wall clock. One that has jumped is reported at once."""
 
 
-def timed_machine(service: LogService[Any]) -> Composite | None:
+def timed_machine(service: LogService[Any]) -> Combined | None:
     """Return the machine, if it needs the time. Do not keep it: loading a snapshot replaces it."""
     machine: object = service.replica.machine
-    return machine if isinstance(machine, Composite) and machine.required_version else None
+    return machine if isinstance(machine, Combined) and machine.required_version else None
 
 
 class ClockExchange:
@@ -50,7 +50,7 @@ class ClockExchange:
 
     def tick(self) -> None:
         """Report and check this node's clock, if it has shared objects."""
-        if isinstance(self._service.replica.machine, Composite):
+        if isinstance(self._service.replica.machine, Combined):
             self._report_clock()
             self._check_own_clock()
 

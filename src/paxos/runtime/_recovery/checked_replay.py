@@ -26,7 +26,7 @@ from paxos.runtime._data_dir.verdict import VerdictFile
 from paxos.runtime._driver.disk_thread import DiskThread, on_the_loop
 from paxos.runtime._driver.loading import apply_in_steps, restored
 from paxos.runtime._recovery.own_copy import forget_own_copy, is_own_copy, record_own_copy
-from paxos.state_machine._calls.composite import OWN, own_machine
+from paxos.state_machine._calls.combined import OWN, own_machine
 from paxos.state_machine._calls.sessions import ActivateVersion, Migrate, decode_requests
 from paxos.state_machine._disk.stored import disk_machine_in, durable_receipts
 from paxos.state_machine._errors import MachineError

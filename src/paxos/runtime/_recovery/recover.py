@@ -37,7 +37,7 @@ from paxos.runtime._recovery.classic_state import (
     keep_classic_state,
     starts_with_records,
 )
-from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._calls.combined import own_machine
 from paxos.state_machine._calls.sessions import SessionLimits
 from paxos.state_machine._classes.absent import how_to_name, lacks_class
 from paxos.state_machine._classes.application import StateMachine, name_of

@@ -92,7 +92,7 @@ from paxos.runtime._process.work_budget import WorkBudget, running_clock
 from paxos.runtime._recovery.recover import Recovered
 from paxos.runtime._server.startup import Startup
 from paxos.runtime._sockets import log_protocol as wire
-from paxos.state_machine._calls.composite import Composite
+from paxos.state_machine._calls.combined import Combined
 from paxos.state_machine._calls.sessions import DEFAULT_LIMITS, SessionLimits
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._inspection.migration_methods import migration_limits
@@ -193,7 +193,7 @@ def _advancing_time(server: LogServer[Any]) -> Generator[None]:
     with ExitStack() as stack:
         # The objects are in a higher layer, so the machine starts their clock.
         # A variable would keep its state in memory after a snapshot has replaced it.
-        if isinstance(server.replica.machine, Composite):
+        if isinstance(server.replica.machine, Combined):
             stack.callback(server.replica.machine.start_clock(server))
         yield
 

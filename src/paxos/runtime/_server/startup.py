@@ -15,7 +15,7 @@ from paxos.runtime._config.early_imports import import_for_node
 from paxos.runtime._config.tls import TLS
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._recovery.recover import Recovered, UnknownMachineError, recover
-from paxos.state_machine._calls.composite import WithObjects
+from paxos.state_machine._calls.combined import WithObjects
 from paxos.state_machine._calls.sessions import SessionLimits
 from paxos.state_machine._classes.absent import how_to_name, lacks_class
 from paxos.state_machine._classes.application import StateMachine

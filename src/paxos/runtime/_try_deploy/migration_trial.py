@@ -9,7 +9,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from paxos.errors import MisuseError
-from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._calls.combined import own_machine
 from paxos.state_machine._classes.application import Call, StateMachine
 from paxos.state_machine._database.rows import Rows, RowsFork, Written
 from paxos.state_machine._database.scripted import MigrationTrial

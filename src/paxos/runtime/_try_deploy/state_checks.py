@@ -61,7 +61,7 @@ def _schema_of(running: Code | None, recorded: Recorded) -> Stored:
         return decode_schema(running.schema)
     node = recorded.tree.root.get(SCHEMA)  # this has all releases, and so is the best guess
     stored = Stored() if node is None else decode_schema(join(node))
-    for fields in stored.records.values():
+    for fields in stored.composites.values():
         for field in fields.values():
             if field.may_be_absent:
                 field.default = NIL

@@ -14,14 +14,14 @@ from paxos.durable.disk import Directory, real_disk
 from paxos.errors import MisuseError
 from paxos.runtime._backup.create import limits_of, read_directory
 from paxos.runtime._backup.database import database_in, pinned
+from paxos.runtime._backup.first_run import check_replay, first_run_of
 from paxos.runtime._backup.merge import merge
-from paxos.runtime._backup.recorded import check_replay, record_of
 from paxos.runtime._backup.survivor import Survivor
 from paxos.runtime._data_dir.machine import machine_for_entries, place_in
 from paxos.runtime._data_dir.results import RESULTS_FILE, read_results
 from paxos.runtime._try_deploy.migration_trial import try_migration
 from paxos.runtime._try_deploy.state_checks import one_way_changes, problems_of_state
-from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._calls.combined import own_machine
 from paxos.state_machine._calls.sessions import DEFAULT_LIMITS
 from paxos.state_machine._classes.application import Call, StateMachine, name_of
 from paxos.state_machine._database.scripted import MigrationTrial
@@ -92,7 +92,7 @@ def _try_on(survivor: Survivor, make: Make[StateMachine], migration: Call[Any] |
     check.check_code()
     trial = Trial(
         entries=replica.applied_below - survivor.start,
-        has_record=record_of(survivor).code is not None,
+        has_record=first_run_of(survivor).code is not None,
         lost_commands=check.lost | check.doubtful,
         difference=check.difference,
     )
@@ -102,7 +102,7 @@ def _try_on(survivor: Survivor, make: Make[StateMachine], migration: Call[Any] |
         trial.doubts += _doubts_about_replay(trial, check, survivor, replica.machine)
         trial.notes.append("Only the calls that the node would replay were checked")
     else:
-        _check_state(trial, recorded, level_of(replica), record_of(survivor))
+        _check_state(trial, recorded, level_of(replica), first_run_of(survivor))
         trial.notes.append("The commands run on the leader only, so they were not checked")
     _add_migrations(trial, replica.machine, migration)
     return trial
@@ -147,15 +147,15 @@ def _doubts_about_replay(
             return
 
 
-def _check_state(trial: Trial, recorded: Recorded, level: int, record: FirstRun) -> None:
+def _check_state(trial: Trial, recorded: Recorded, level: int, first_run: FirstRun) -> None:
     try:
-        warnings = check_edits(recorded, level, handles_in(record))
+        warnings = check_edits(recorded, level, handles_in(first_run))
     except MisuseError as error:
         trial.problems.append(str(error))
         return
     trial.problems += problems_of_state(recorded, level)
     trial.notes += [f"Warning: {warning}" for warning in warnings]
-    trial.one_way = one_way_changes(recorded, record.code)
+    trial.one_way = one_way_changes(recorded, first_run.code)
     if trial.one_way:
         trial.notes.append(
             f"This deploy is one-way: {'; '.join(trial.one_way)}. Once that is stored, the present "

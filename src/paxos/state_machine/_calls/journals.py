@@ -1,7 +1,7 @@
 """Connects a replica with the journal of its machine, if that is typed."""
 
 from paxos._history.rules import select_rules
-from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._calls.combined import own_machine
 from paxos.state_machine._calls.sessions import Origin
 from paxos.state_machine._classes.application import StateMachine, TypedStateMachine, tracker_of
 from paxos.state_machine._classic.inactive import watch_inactive_parts

@@ -34,7 +34,7 @@ def check_state_not_shared(machine: Any, others: Iterable[str]) -> None:
 
 
 def _can_change(value: object) -> bool:
-    """A frozen record can be hashed."""
+    """A frozen composite can be hashed."""
     return is_mutable(value) and type(value).__hash__ in {None, object.__hash__}
 
 

@@ -18,7 +18,7 @@ from paxos.state_machine._classic.undo import SMALL_DICT
 def undone_on_error(state: State, arguments: object, journal: Journal) -> Generator[None]:
     """Undo the changes of a block that raises, but not the earlier ones of the running command."""
     steps = len(journal.undo)
-    records = len(journal.records)
+    composites = len(journal.composites)
     unsettled = len(journal.unsettled)
     reduced = journal.reduced
     journal.reduced = set[int]()  # so that each dict logs its present order
@@ -33,7 +33,7 @@ def undone_on_error(state: State, arguments: object, journal: Journal) -> Genera
     except RecursionError, MemoryError:  # undo could fail here, so leave it to the outer command
         raise
     except Exception:
-        journal.undo_after(steps, records, max_reordered=SMALL_DICT)
+        journal.undo_after(steps, composites, max_reordered=SMALL_DICT)
         for restore in unlogged.restorers:
             restore()
         del journal.undo[steps:]
@@ -49,21 +49,22 @@ def undone_on_error(state: State, arguments: object, journal: Journal) -> Genera
 class _Unlogged:
     """Saves the values that the journal will not save again, or never saves.
 
-    These are the attributes, the records that the command has read, and the values that it added.
-    Each is saved only when the call can reach it, so that a batch of calls takes linear time.
+    These are the attributes, the composites that the command has read, and the values that it
+    added. Each is saved only when the call can reach it, so that a batch of calls takes linear
+    time.
     """
 
     def __init__(self, journal: Journal) -> None:
         self.restorers: list[Callable[[], None]] = []
-        self._records = journal.records
-        self._known_records = len(journal.records)
+        self._composites = journal.composites
+        self._known_composites = len(journal.composites)
         self._saved: dict[int, object] = {}
 
     def save(self, reached: object) -> None:
         """Save a value, and all in it that no container of the state will report."""
-        for _, record, _, _ in self._records[self._known_records :]:
-            self._saved[id(record)] = record  # the journal has saved it during this call
-        self._known_records = len(self._records)
+        for _, composite, _, _ in self._composites[self._known_composites :]:
+            self._saved[id(composite)] = composite  # the journal has saved it during this call
+        self._known_composites = len(self._composites)
         values: list[Any] = [reached]
         for value in values:  # grows during the loop
             is_exempt = issubclass(type(value), (int, str, Logged))
@@ -86,7 +87,7 @@ class _Unlogged:
         if issubclass(kind, tuple):
             return value
         if fields := fields_of(value):
-            self.restorers.append(partial(_restore_record, value, fields))
+            self.restorers.append(partial(_restore_composite, value, fields))
         return fields.values()
 
 
@@ -114,8 +115,8 @@ def _restore_items(items: Any, saved: list[Any]) -> None:
     add(saved)
 
 
-def _restore_record(record: Any, saved: State) -> None:
-    set_field = force_setattr if issubclass(record.__class__, Struct) else object.__setattr__
+def _restore_composite(composite: Any, saved: State) -> None:
+    set_field = force_setattr if issubclass(composite.__class__, Struct) else object.__setattr__
     for name, value in saved.items():
-        if not hasattr(record, name) or getattr(record, name) is not value:
-            set_field(record, name, value)
+        if not hasattr(composite, name) or getattr(composite, name) is not value:
+            set_field(composite, name, value)

@@ -32,7 +32,7 @@ from paxos.state_machine._types.versions import (
 )
 from paxos.timing import NEVER
 
-_RECORDS = (inspect.StructType, inspect.DataclassType)
+_COMPOSITES = (inspect.StructType, inspect.DataclassType)
 _COLLECTIONS = (inspect.ListType, inspect.DictType)
 _SEQUENCES = (inspect.ListType, inspect.TupleType, inspect.VarTupleType, inspect.NamedTupleType)
 _UNTRACKED = (inspect.TypedDictType, inspect.ByteArrayType)
@@ -86,7 +86,7 @@ def _shape(name: str, annotation: Any, **common: Any) -> ClassicShape:
         return TrackedUnion(members=shapes, other=fallback, **common)
     if origin_of(plain) is tuple:
         return _tuple_shape(get_args(plain), common)
-    return _record_shape(plain, info, common)
+    return _composite_shape(plain, info, common)
 
 
 def _fast_check(annotation: Any, members: list[Any]) -> Callable[[Any], bool] | None:
@@ -123,35 +123,35 @@ def _tuple_shape(item_types: tuple[Any, ...], common: dict[str, Any]) -> Classic
     return TrackedTuple(make=tuple, items=items, **common)
 
 
-def _record_shape(record: Any, info: Any, common: dict[str, Any]) -> ClassicShape:
+def _composite_shape(composite: Any, info: Any, common: dict[str, Any]) -> ClassicShape:
     """Build the shape of a struct, dataclass, attrs class or named tuple.
 
-    `record` is the class, `info` is msgspec's description of it, and `common` has the constructor
+    `composite` is the class, `info` is msgspec's description, and `common` has the constructor
     arguments that all subclasses of `ClassicShape` have.
     """
     is_struct = isinstance(info, inspect.StructType)
     if is_struct:
-        types = {field.name: field.type for field in fields_of(record)}
+        types = {field.name: field.type for field in fields_of(composite)}
     else:
-        types = get_type_hints(record, include_extras=True)
+        types = get_type_hints(composite, include_extras=True)
     fields: dict[str, ClassicShape] = {}
     for field in info.fields:
         annotation = types[field.name]
         fields[field.name] = _shape(
-            f"{record.__name__}.{field.name}",
+            f"{composite.__name__}.{field.name}",
             annotation,
             since=since_in(annotation),
             first=partial(_field_default, field),
         )
     if isinstance(info, inspect.NamedTupleType):
-        return TrackedTuple(make=record._make, items=list(fields.values()), **common)
-    attrs_post_init = getattr(record, "__attrs_post_init__", None)
+        return TrackedTuple(make=composite._make, items=list(fields.values()), **common)
+    attrs_post_init = getattr(composite, "__attrs_post_init__", None)
     return TrackedStruct(
         fields=fields,
         mutable={name: shape for name, shape in fields.items() if shape.is_mutable},
         tracked={name: shape for name, shape in fields.items() if shape.is_tracked},
-        post_init=getattr(record, "__post_init__", attrs_post_init),
-        has_dict=record.__dictoffset__ != 0,  # whether its instances have a `__dict__`
+        post_init=getattr(composite, "__post_init__", attrs_post_init),
+        has_dict=composite.__dictoffset__ != 0,  # whether its instances have a `__dict__`
         is_struct=is_struct,
         set=force_setattr if is_struct else object.__setattr__,
         **common,
@@ -189,17 +189,17 @@ def _initial_value_factory(cls: type, name: str, annotation: Any, where: str) ->
 
 
 def _can_change(found: Any) -> bool:
-    return isinstance(found, _MUTABLE) or _is_mutable_record(found)
+    return isinstance(found, _MUTABLE) or _is_mutable_composite(found)
 
 
-def _is_mutable_record(found: Any) -> bool:
-    """Whether this is a record type that is not frozen."""
-    if not isinstance(found, _RECORDS):
+def _is_mutable_composite(found: Any) -> bool:
+    """Whether this is a composite type that is not frozen."""
+    if not isinstance(found, _COMPOSITES):
         return False
-    record: Any = origin_of(found.cls)
+    composite: Any = origin_of(found.cls)
     if isinstance(found, inspect.StructType):
-        return not record.__struct_config__.frozen
-    options = getattr(record, "__dataclass_params__", None)  # attrs classes have none
+        return not composite.__struct_config__.frozen
+    options = getattr(composite, "__dataclass_params__", None)  # attrs classes have none
     return options is None or not options.frozen
 
 
@@ -217,19 +217,19 @@ def _is_opaque(found: Any) -> bool:
     """Whether this type has mutable parts, other than dicts and lists, that cannot be tracked."""
     if isinstance(found, _MUTABLE):
         return isinstance(found, _UNTRACKED)
-    record = getattr(found, "cls", None)
-    is_derived = isinstance(found, inspect.DataclassType) and hasattr(record, "__orig_bases__")
-    if get_args(record) or is_derived:  # a generic record: its annotations lack the actual types
+    composite = getattr(found, "cls", None)
+    is_derived = isinstance(found, inspect.DataclassType) and hasattr(composite, "__orig_bases__")
+    if get_args(composite) or is_derived:  # generic: its annotations lack the actual types
         return holds(found, _can_change)
     return any(map(_is_opaque, children_of(found)))
 
 
 def _is_sortable(found: Any) -> bool:
-    """Whether values of this type can be lists, tuples, or records that define `<`."""
+    """Whether values of this type can be lists, tuples, or composites that define `<`."""
     if isinstance(found, inspect.UnionType | inspect.Metadata):
         return any(map(_is_sortable, children_of(found)))
     if isinstance(found, inspect.StructType) and origin_of(found.cls).__struct_config__.order:
         return True
-    if isinstance(found, _RECORDS):
+    if isinstance(found, _COMPOSITES):
         return isfunction(origin_of(found.cls).__lt__)
     return isinstance(found, _SEQUENCES)

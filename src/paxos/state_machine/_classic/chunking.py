@@ -127,7 +127,7 @@ class _Splitter:
     ) -> Iterator[Any]:
         """Yield these items of a dict or list as one part, or as several if they are too large."""
         item_shape = shape.inside  # None if the items are immutable
-        part = self._small_records(shape, keys, values)
+        part = self._small_composites(shape, keys, values)
         if part is None and self._weight(item_shape, values) <= NESTED_ITEMS_PER_PART:
             part = shape.build(keys, values, self.view)
         if part is not None:
@@ -147,19 +147,21 @@ class _Splitter:
             else:
                 yield shape.build(keys[index : index + 1], [value], self.view)
 
-    def _small_records(self, shape: TrackedCollection, keys: list[Any], values: list[Any]) -> Any:
+    def _small_composites(
+        self, shape: TrackedCollection, keys: list[Any], values: list[Any]
+    ) -> Any:
         """Return what `shape.build` would, for structs with flat dicts that fit into one part.
 
         It copies one field of all structs at a time, which is several times faster. Return None
         for any other items.
         """
-        record = shape.inside
-        if not shape.is_dict or not isinstance(record, TrackedStruct) or not _is_flat(record):
+        composite = shape.inside
+        if not shape.is_dict or not isinstance(composite, TrackedStruct) or not _is_flat(composite):
             return None
-        if self._collection_fields(record).keys() != record.mutable.keys():
+        if self._collection_fields(composite).keys() != composite.mutable.keys():
             return None
         copies = [value.__copy__() for value in values]
-        columns = {name: list(map(attrgetter(name), copies)) for name in record.mutable}
+        columns = {name: list(map(attrgetter(name), copies)) for name in composite.mutable}
         if len(values) + sum(map(len, chain(*columns.values()))) > NESTED_ITEMS_PER_PART // 2:
             return None
         for name, column in columns.items():
@@ -167,11 +169,11 @@ class _Splitter:
                 force_setattr(struct, name, dict(_items_of(entries)) if entries else {})
         # Check this last, because a command on another thread may have reached a struct.
         touched = [index for index, value in enumerate(values) if id(value) in self.view]
-        weight = len(values) + self._weight(record, [values[index] for index in touched])
+        weight = len(values) + self._weight(composite, [values[index] for index in touched])
         if weight > NESTED_ITEMS_PER_PART // 2:
             return None
         for index in touched:
-            copies[index] = record.copy(values[index], self.view)
+            copies[index] = composite.copy(values[index], self.view)
         return dict(zip(keys, copies, strict=True))
 
     def _split_struct(self, shape: TrackedStruct, value: Any) -> Iterator[Any]:
@@ -285,11 +287,11 @@ class _Splitter:
         return size
 
 
-def _is_flat(record: TrackedStruct) -> bool:
+def _is_flat(composite: TrackedStruct) -> bool:
     """Whether this is a struct whose only mutable fields are plain dicts of immutable values."""
-    return record.is_struct and all(
+    return composite.is_struct and all(
         type(field) is TrackedCollection and field.is_dict and field.inside is None
-        for field in record.mutable.values()
+        for field in composite.mutable.values()
     )
 
 

@@ -23,9 +23,9 @@ def has_changed(state: State, before: State, journal: Journal) -> bool:
     """Whether the command has changed the attributes, or has used its timers or outboxes."""
     if any(_differs(state.get(name), old) for name, old in before.items()):
         return True
-    for shape, record, fields, _ in journal.records:
+    for shape, composite, fields, _ in journal.composites:
         for name, old in zip(shape.fields, fields, strict=True):
-            if _differs(getattr(record, name, MISSING), old):
+            if _differs(getattr(composite, name, MISSING), old):
                 return True
     return any(map(_is_change, journal.undo))
 

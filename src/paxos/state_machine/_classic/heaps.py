@@ -132,8 +132,8 @@ class HeapGuard:
         """Return the lists that the command can have reached, each with its parent and place."""
         reached = [(value, self._state, name) for name, value in self._state.items()]
         reached += self._journal.seen.values()
-        for shape, record, _, _ in self._journal.records:
-            reached += [(getattr(record, name, None), record, name) for name in shape.mutable]
+        for shape, composite, _, _ in self._journal.composites:
+            reached += [(getattr(composite, name, None), composite, name) for name in shape.mutable]
         distinct = {id(entry[0]): entry for entry in reached}
         return [entry for entry in distinct.values() if issubclass(entry[0].__class__, StateList)]
 

@@ -39,22 +39,22 @@ class InactiveParts:
                 journal.drop(shape.name, shape.since)
                 state[shape.name] = shape.codec.decode(initial)
         changed_containers = {id(step[1]) for step in journal.undo}
-        for record_shape, record, before, _ in journal.records:
-            if record_shape.codec.newest > journal.version:
-                _reset_fields(record_shape, record, before, changed_containers, journal)
+        for composite_shape, composite, before, _ in journal.composites:
+            if composite_shape.codec.newest > journal.version:
+                _reset_fields(composite_shape, composite, before, changed_containers, journal)
 
 
 def _reset_fields(
-    shape: TrackedStruct, record: Any, before: Sequence[Any], changed: set[int], journal: Journal
+    shape: TrackedStruct, composite: Any, before: Sequence[Any], changed: set[int], journal: Journal
 ) -> None:
     for (name, field), old in zip(shape.fields.items(), before, strict=True):
         if field.since <= journal.version:
             continue
-        value = getattr(record, name, MISSING)
+        value = getattr(composite, name, MISSING)
         default = field.first()
         if value is default or encoding_of(value) == encoding_of(default):
             continue
-        shape.set(record, name, default)
+        shape.set(composite, name, default)
         # `__post_init__` derives its fields again, as it does after a restart.
         is_derived = shape.post_init is not None and value is old and id(value) not in changed
         if not is_derived:

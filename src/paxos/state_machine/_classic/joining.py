@@ -3,7 +3,8 @@
 Code with other types may have written them. So the parts decide which fields of a struct were
 split, and defaults, length limits and `__post_init__` apply only to the joined value.
 
-A *slot* here is not a log slot, but the place of a field in an encoded record: see `encoded.Slot`.
+A *slot* here is not a log slot, but the place of a field in an encoded composite: see
+`encoded.Slot`.
 """
 
 from collections.abc import Iterator
@@ -18,7 +19,7 @@ from paxos.state_machine._classic.containers import TrackedCollection
 from paxos.state_machine._classic.journal import Journal
 from paxos.state_machine._classic.shapes import ClassicShape, TrackedStruct
 from paxos.state_machine._types import encoded
-from paxos.state_machine._types.encoded import Record, Slot
+from paxos.state_machine._types.encoded import CompositeInfo, Slot
 
 Strings: TypeAlias = dict[str | bytes, str | bytes]
 """One copy of each string in the tuple keys that a restore has decoded so far."""
@@ -53,7 +54,11 @@ def decode_parts(shape: ClassicShape, parts: list[bytes], strings: Strings) -> A
         return shape.codec.decode(parts[0])
     declared = type_info(shape.codec.annotation)
     actual_type = encoded.type_of(parts[0], declared)  # all parts have the same type
-    if isinstance(shape, TrackedStruct) and isinstance(actual_type, Record) and shape.may_be_split:
+    if (
+        isinstance(shape, TrackedStruct)
+        and isinstance(actual_type, CompositeInfo)
+        and shape.may_be_split
+    ):
         return _decode_struct(shape, actual_type, parts, strings)
     return shape.codec.decode(join_parts(declared, parts))
 
@@ -63,13 +68,13 @@ def join_parts(declared: inspect.Type | None, parts: list[bytes]) -> bytes:
     if len(parts) == 1:
         return parts[0]
     actual_type = encoded.type_of(parts[0], declared)
-    if isinstance(actual_type, Record):
+    if isinstance(actual_type, CompositeInfo):
         encoded_fields, split_fields = _take_apart(actual_type, parts)
         fields = encoded.fields_by_slot(actual_type)
         types = {slot: field.type for slot, field in fields.items()}
         for slot, pieces in split_fields.items():
             encoded_fields[slot] = join_parts(types.get(slot), pieces)
-        return encoded.record_of(encoded_fields)
+        return encoded.from_slots(encoded_fields)
     if all(map(encoded.is_array, parts)):
         items: list[bytes] = []
         for part in parts:
@@ -158,11 +163,11 @@ def _only_key(part: bytes) -> bytes | None:
 
 
 def _decode_struct(
-    shape: TrackedStruct, record: Record, parts: list[bytes], strings: Strings
+    shape: TrackedStruct, composite: CompositeInfo, parts: list[bytes], strings: Strings
 ) -> Any:
     """Decode a struct with its dicts and lists left empty, and then fill them."""
-    encoded_fields, split_fields = _take_apart(record, parts)
-    fields = encoded.fields_by_slot(record)
+    encoded_fields, split_fields = _take_apart(composite, parts)
+    fields = encoded.fields_by_slot(composite)
     collections: dict[str, Any] = {}
     for slot, pieces in split_fields.items():
         field = fields.get(slot)
@@ -174,14 +179,14 @@ def _decode_struct(
             encoded_fields[slot] = encoded.map_of([]) if is_map else encoded.array_of([])
         else:
             encoded_fields[slot] = join_parts(field.type, pieces)
-    value = shape.codec.decode(encoded.record_of(encoded_fields))
+    value = shape.codec.decode(encoded.from_slots(encoded_fields))
     for name, collection in collections.items():
         shape.set(value, name, collection)
     return value
 
 
 def _take_apart(
-    record: Record, parts: list[bytes]
+    composite: CompositeInfo, parts: list[bytes]
 ) -> tuple[dict[Slot, bytes], dict[Slot, list[bytes]]]:
     """Return one value of each field of a struct, and all pieces of the fields that were split.
 
@@ -202,17 +207,17 @@ def _take_apart(
             split_fields[slot] = values
     if not split_fields:
         # Some field was split, so its pieces must all be equal, as in a long list of zeros.
-        slot = _only_collection(record, encoded_fields)
+        slot = _only_collection(composite, encoded_fields)
         split_fields[slot] = values_by_slot[slot]
     return encoded_fields, split_fields
 
 
-def _only_collection(record: Record, encoded_fields: dict[Slot, bytes]) -> Slot:
+def _only_collection(composite: CompositeInfo, encoded_fields: dict[Slot, bytes]) -> Slot:
     """Return the slot of the field that was split, judging only by the types of the fields.
 
     Raises `MisuseError` unless there is exactly one candidate.
     """
-    fields = encoded.fields_by_slot(record)
+    fields = encoded.fields_by_slot(composite)
     collections: list[Slot] = []
     splittable: list[Slot] = []
     for slot in fields.keys() & encoded_fields.keys():
@@ -227,7 +232,7 @@ def _only_collection(record: Record, encoded_fields: dict[Slot, bytes]) -> Slot:
     candidates = splittable or collections
     if len(candidates) != 1:
         raise MisuseError(
-            f"the dicts and lists of {record.cls.__name__} differ from those in the snapshot: "
+            f"the dicts and lists of {composite.cls.__name__} differ from those in the snapshot: "
             "restore their earlier types"
         )
     return candidates[0]

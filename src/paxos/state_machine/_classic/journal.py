@@ -18,8 +18,8 @@ State: TypeAlias = dict[str, Any]
 Step: TypeAlias = tuple[Callable[..., object], *tuple[Any, ...]]
 """A deferred call: a function, the object that it changes or checks, and more arguments."""
 
-SavedRecord: TypeAlias = tuple[Any, Any, Sequence[Any], State | None]
-"""A record's `TrackedStruct`, the record, and its fields and `__dict__` before the command."""
+SavedComposite: TypeAlias = tuple[Any, Any, Sequence[Any], State | None]
+"""A composite's `TrackedStruct`, the value, and its fields and `__dict__` before the command."""
 
 View: TypeAlias = dict[int, tuple[Any, Any]]
 """A snapshot's view of the state. It maps the ID of each object that commands have accessed since
@@ -69,7 +69,7 @@ class Journal:
         """Whether a command is running whose changes are neither logged nor checked."""
 
         self.is_read_only = False
-        """Whether a query is running that changes no record, so that none has to be saved."""
+        """Whether a query is running that changes no composite, so that none has to be saved."""
 
         self.undo: list[Step] = []
         """How to undo each change of a dict or list, oldest first."""
@@ -77,8 +77,8 @@ class Journal:
         self.unsettled: list[Step] = []
         """How to check and copy each new value that can still change."""
 
-        self.records: list[SavedRecord] = []
-        """The records that the command has accessed, outermost first."""
+        self.composites: list[SavedComposite] = []
+        """The composites that the command has accessed, outermost first."""
 
         self.seen: dict[int, tuple[Any, Any, Any]] = {}
         """The mutable values that the command has accessed, by ID, each with its parent and its
@@ -195,8 +195,8 @@ class Journal:
             is_there = issubclass(kind, tuple) or getattr(parent, place, None) is value
         return not is_there or self.was_removed(parent)
 
-    def undo_after(self, steps: int, records: int, max_reordered: float) -> Exception | None:
-        """Undo all but this many steps and records. Reorder dicts of up to `max_reordered` keys.
+    def undo_after(self, steps: int, composites: int, max_reordered: float) -> Exception | None:
+        """Undo all but this many steps and composites. Reorder dicts of up to `max_reordered` keys.
 
         Returns the error of a step that did not fit, because a container's methods were bypassed.
         """
@@ -207,8 +207,8 @@ class Journal:
                     undo(*arguments)
                 except (KeyError, ValueError) as error:
                     misfit = error
-            for shape, record, before, attributes in reversed(self.records[records:]):
-                shape.restore(record, before, attributes)
+            for shape, composite, before, attributes in reversed(self.composites[composites:]):
+                shape.restore(composite, before, attributes)
             if self.reduced:  # undo has put removed keys back, but at the end of their dicts
                 self.restore_order(max_reordered)
         except BaseException as error:
@@ -220,7 +220,7 @@ class Journal:
         self.is_open = False
         self.version = NEWEST
         self.undo = []
-        self.records = []
+        self.composites = []
         self.seen = {}
         self.savers = ()
         self.indexes = {}

@@ -194,9 +194,10 @@ class TrackedStruct(ClassicShape, frozen=True, kw_only=True):
         return own
 
     def visit(self, value: Any, journal: Journal, parent: object, place: object) -> None:
-        """Save a record's fields before a command can change them, for undo and for snapshots.
+        """Save a composite's fields before a command can change them, for undo and for snapshots.
 
-        `parent` contains the record, and `place` is the record's key, index or field name in it.
+        `parent` contains the composite, and `place` is the composite's key, index or field name in
+        it.
         """
         saved_fields = self._values(value)
         saved_dict = value.__dict__.copy() if self.has_dict else None
@@ -210,8 +211,8 @@ class TrackedStruct(ClassicShape, frozen=True, kw_only=True):
                     journal.untrack(saved_fields)
                     journal.save(view, value, saved_fields)
         if journal.is_open:  # a command or query is running
-            # Save the record before visiting its fields, to keep outer records first.
-            journal.records.append((self, value, saved_fields, saved_dict))
+            # Save the composite before visiting its fields, to keep outer composites first.
+            journal.composites.append((self, value, saved_fields, saved_dict))
         if fields_to_visit:  # faster than an empty loop
             for name, shape in fields_to_visit.items():
                 shape.visit(getattr(value, name), journal, value, name)
@@ -222,7 +223,7 @@ class TrackedStruct(ClassicShape, frozen=True, kw_only=True):
             journal.seen[id(value)] = value, parent, place
 
     def settle(self, value: Any, before: Sequence[Any], journal: Journal) -> None:
-        """Normalize a record that a command has accessed, so that it equals its restored copy."""
+        """Normalize a composite that a command has accessed, to equal its restored copy."""
         self._adopt_fields(value, before, journal)
         if self.post_init is not None or self.has_dict:
             before = self._values(value)
@@ -230,7 +231,7 @@ class TrackedStruct(ClassicShape, frozen=True, kw_only=True):
             self._adopt_fields(value, before, journal)
 
     def restore(self, value: Any, before: Sequence[Any], attributes: State | None) -> None:
-        """Undo all changes of a record's attributes."""
+        """Undo all changes of a composite's attributes."""
         if attributes is not None:
             value.__dict__.clear()
             value.__dict__.update(attributes)

@@ -1,8 +1,8 @@
 """The undo log that makes the commands of a typed machine atomic.
 
-Dicts and lists in the state log how to undo each change. Records (structs and dataclasses) cannot,
-so their fields are saved when a command first accesses them. When the command finishes, it is
-*settled*: each new value is replaced by a copy, as a snapshot would restore it. The state is
+Dicts and lists in the state log how to undo each change. Composites (structs and dataclasses)
+cannot, so their fields are saved when a command first accesses them. When the command finishes, it
+is *settled*: each new value is replaced by a copy, as a snapshot would restore it. The state is
 therefore the same before and after a restart. A value that cannot be encoded fails one command,
 instead of failing the next snapshot on every node.
 
@@ -20,7 +20,7 @@ from paxos.errors import MisuseError
 from paxos.state_machine._classic.journal import (
     MISSING,
     Journal,
-    SavedRecord,
+    SavedComposite,
     State,
     Step,
     cannot_undo,
@@ -77,9 +77,8 @@ class Tracker(Bookkeeping):
         self._is_settled_stale = False
         """Whether commands have run without undo, and so without updating `_settled`."""
 
-        self._failed: list[SavedRecord] = []
-        """The records that the last command accessed, if it failed. Its generators may still run.
-        """
+        self._failed: list[SavedComposite] = []
+        """Those that the last command accessed, if it failed. Its generators may still run."""
 
     def track(self, attributes: Mapping[str, ClassicShape]) -> None:
         """Track the changes of these attributes, whose values must come from their shapes."""
@@ -139,7 +138,7 @@ class Tracker(Bookkeeping):
             return answer
         except BaseException:
             if not is_settled:  # also after a `CommandError` from `__post_init__`
-                self._failed = journal.records
+                self._failed = journal.composites
                 self._undo_all(state, max_reordered=SMALL_DICT)
             raise
         finally:
@@ -168,7 +167,7 @@ class Tracker(Bookkeeping):
                 self._track_new_values(state)
 
     def _track_new_values(self, state: State) -> None:
-        """Replace the new dicts, lists and records with copies whose changes can be undone."""
+        """Replace the new dicts, lists and composites with copies whose changes can be undone."""
         try:
             self._settle_values(state)
         except BaseException as error:
@@ -198,8 +197,8 @@ class Tracker(Bookkeeping):
         return function
 
     def clean_up(self, state: State, run: Callable[[], object]) -> None:
-        """Like `run_and_undo`, for code that may reference the last failed command's records."""
-        self.journal.records += self._failed
+        """Like `run_and_undo`, for code that may reference the last failed command's composites."""
+        self.journal.composites += self._failed
         self.run_and_undo(state, run)
 
     def _begin(self, state: State) -> None:
@@ -233,7 +232,7 @@ class Tracker(Bookkeeping):
         journal = self.journal
         if journal.reset_inactive is not None:
             journal.reset_inactive(state, journal)
-        if journal.unsettled or journal.records:
+        if journal.unsettled or journal.composites:
             self._settle_values(state)
         if journal.heaps is not None:
             journal.heaps.check()
@@ -247,22 +246,23 @@ class Tracker(Bookkeeping):
             journal.unsettled.clear()  # it changes no length
 
     def _settle_values(self, state: State) -> None:
-        """Check and copy the command's new values, and then the fields of the records it accessed.
+        """Check and copy the command's new values, and then the composites that it accessed.
 
-        Each check can add more values and records to the journal, so this loops until none is left.
+        Each check can add more values and composites to the journal, so this loops until none is
+        left.
         """
         journal = self.journal
-        record_checks: list[Step] = []
-        records_queued = 0
+        composite_checks: list[Step] = []
+        composites_queued = 0
         while True:
-            for shape, record, before, _ in journal.records[records_queued:]:
-                record_checks.append((shape.settle, record, before, journal))
-            records_queued = len(journal.records)
+            for shape, composite, before, _ in journal.composites[composites_queued:]:
+                composite_checks.append((shape.settle, composite, before, journal))
+            composites_queued = len(journal.composites)
             if journal.unsettled:
                 batch = journal.unsettled
                 journal.unsettled = []
-            elif record_checks:
-                batch = [record_checks.pop()]  # inner records first: outer ones may depend on them
+            elif composite_checks:
+                batch = [composite_checks.pop()]  # inner ones first: outer ones depend on them
             else:
                 return
             for check, value, *arguments in batch:

@@ -317,7 +317,7 @@ def validates_first[M: AnyMethod](*, since: int = 1) -> Callable[[M], M]:
 
     - After its first change, it raises only `CommandError`, which never undoes changes anyway.
     - It stores only values that a snapshot would restore unchanged.
-    - It assigns no dict, list or record to an attribute or a field, and does not call `apply`.
+    - It assigns no dict, list or composite to an attribute or a field, and does not call `apply`.
     - It has no keyword-only parameters.
 
     The method's result is encoded as is, so it must not contain a dict from the state, or a field

@@ -61,8 +61,8 @@ class Blueprint:
         return ended_class(self.cls)
 
     @property
-    def records_in_calls(self) -> list[type]:
-        """The classes of records in the types of the commands' arguments and results."""
+    def composites_in_calls(self) -> list[type]:
+        """The classes of composites in the types of the commands' arguments and results."""
         calls = map(parameters_of, self.cls._commands)
         codecs = [codec for each in calls for codec in (*each.codecs.values(), each.result)]
         return [each.composite.cls for codec in codecs for each in codec.type.composites]

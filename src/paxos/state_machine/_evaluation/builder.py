@@ -9,6 +9,7 @@ from typing import Any, Final, Literal, cast
 from msgspec import NODEFAULT, UNSET
 
 from paxos.errors import MisuseError
+from paxos.state_machine._evaluation.composites import CompositeShape, Field, Step, Unknown
 from paxos.state_machine._evaluation.containers import (
     Container,
     DictShape,
@@ -16,7 +17,6 @@ from paxos.state_machine._evaluation.containers import (
     ListShape,
     SetShape,
 )
-from paxos.state_machine._evaluation.records import CompositeShape, Field, Step, Unknown
 from paxos.state_machine._evaluation.schema import Limits, Schema, SchemaError, StoredField
 from paxos.state_machine._evaluation.shapes import (
     Adapted,
@@ -73,12 +73,12 @@ class Builder:
 
     def __init__(self, schema: Schema) -> None:
         self.has_renames: set[Shape] = set()
-        """The records in which `StoredAs` renames a field."""
+        """The composites in which `StoredAs` renames a field."""
 
         self.limits: dict[str, Limits] = {}
         self._schema = schema
         self._shapes: list[Shape] = []
-        self._records: dict[tuple[str, Any, bool], CompositeShape] = {}
+        self._composites: dict[tuple[str, Any, bool], CompositeShape] = {}
         self._enclosing: list[CompositeShape] = []
         self._recursive: dict[Any, str] = {}
         """The place that describes each recursive class of the present attribute."""
@@ -86,7 +86,7 @@ class Builder:
         self._containers: list[Any] = []
         self._is_in_key = False
         self._defaults: list[Callable[[], None]] = []
-        """The steps that settle the records' defaults, which need usable shapes."""
+        """The steps that settle the composites' defaults, which need usable shapes."""
 
     def attribute(self, place: str, annotation: Any, initial: Any) -> Shape:
         """Return the shape of an attribute."""
@@ -147,7 +147,7 @@ class Builder:
         return member
 
     def _would_share_fields(self, place: str, members: list[Type]) -> bool:
-        """Whether a union has a row and a record, for which the schema has only one place."""
+        """Whether a union has a row and a composite, for which the schema has only one place."""
         both = {"row", "record"}
         is_stored = both.issubset(self._stored_kinds(place))  # by 0.12.0, if their fields agree
         return both.issubset(map(_kind_of, members)) and not is_stored
@@ -182,7 +182,7 @@ class Builder:
 
     def _member(self, place: str, member: Type, example: Any, lacked: set[str]) -> Shape:
         if isinstance(member, CompositeType):
-            return self._record(place, member, example)
+            return self._composite(place, member, example)
         shape: Shape
         if isinstance(member, TupleType):
             items = [self._shape(f"{place}[{at}]", item) for at, item in enumerate(member.parts)]
@@ -235,44 +235,44 @@ class Builder:
             shape.factory = factory or _factory_of(item)
         return shape
 
-    def _record(self, place: str, declared: CompositeType, example: Any) -> Shape:
+    def _composite(self, place: str, declared: CompositeType, example: Any) -> Shape:
         description = declared.composite
         if description.tag is not None:
             place = f"{place}({description.tag[1]})"
         place = self._describing_place(place, declared.plain)
         key = place, declared.plain, self._is_in_key
-        if key in self._records:
-            return self._records[key]
+        if key in self._composites:
+            return self._composites[key]
         if len(self._enclosing) > _MAX_DEPTH:
             raise MisuseError(f"the type of {place:.100} is nested too deeply: flatten it")
-        record = self._added(CompositeShape(place, declared.plain, description), declared)
-        self._records[key] = record
+        composite = self._added(CompositeShape(place, declared.plain, description), declared)
+        self._composites[key] = composite
         outer_containers = self._containers
         self._containers = []
-        self._enclosing.append(record)
-        self._define(record, declared, example if example.__class__ is record.kind else None)
+        self._enclosing.append(composite)
+        self._define(composite, declared, example if example.__class__ is composite.kind else None)
         self._enclosing.pop()
         self._containers = outer_containers
-        return record
+        return composite
 
     def _describing_place(self, place: str, annotation: Any) -> str:
-        """Return the place whose fields a record shares, so that a recursion ends."""
+        """Return the place whose fields a composite shares, so that a recursion ends."""
         stored = self._schema.stored
-        enclosing = [record.annotation for record in self._enclosing]
+        enclosing = [composite.annotation for composite in self._enclosing]
         if annotation in enclosing:
-            for record in self._enclosing[enclosing.index(annotation) :]:
-                self._recursive.setdefault(record.annotation, record.place)
-        if place not in stored.records and annotation in self._recursive:
+            for composite in self._enclosing[enclosing.index(annotation) :]:
+                self._recursive.setdefault(composite.annotation, composite.place)
+        if place not in stored.composites and annotation in self._recursive:
             stored.recursions.setdefault(place, self._recursive[annotation])
         return stored.recursions.get(place, place)
 
-    def _define(self, record: CompositeShape, declared: CompositeType, example: Any) -> None:
-        description = record.description
+    def _define(self, composite: CompositeShape, declared: CompositeType, example: Any) -> None:
+        description = composite.description
         owner = description.cls.__name__
         removed = removed_from(description.cls)
         names = [each.stored_name for each in declared.fields]
         hints = [(each.stored_name, each.declared.annotation) for each in declared.fields]
-        stored, added = self._schema.declare_fields(record.place, owner, hints, removed)
+        stored, added = self._schema.declare_fields(composite.place, owner, hints, removed)
         steps = _steps_of(description, list(stored))
         fields: list[Field] = []
         for name, each in zip(names, declared.fields, strict=True):
@@ -280,27 +280,29 @@ class Builder:
             initial = (
                 getattr(example, each.declared.name, None) if default is NODEFAULT else default
             )
-            shape = self._shape(f"{record.place}.{name}", each.type, initial)
+            shape = self._shape(f"{composite.place}.{name}", each.type, initial)
             fields.append(Field(each.declared.name, steps[name], shape, each.declared, None))
             if description.omits_defaults or since_in(each.annotation) > 1:
                 stored[name].may_be_absent = True
-            settle = partial(_settle_default, record, len(fields) - 1, stored[name], default)
+            settle = partial(_settle_default, composite, len(fields) - 1, stored[name], default)
             self._defaults.append(partial(settle, is_new=name in added))
         unknown = {
             steps[name]: Unknown(
-                name, known.default, self._schema.is_removed(record.place, owner, name, removed)
+                name, known.default, self._schema.is_removed(composite.place, owner, name, removed)
             )
             for name, known in stored.items()
             if name not in names
         }
         if names != [declared.encoded_name for declared in description.fields]:
-            self.has_renames.add(record)
-            record.is_native = False
+            self.has_renames.add(composite)
+            composite.is_native = False
         if description.is_positional and names != list(stored):
-            record.is_native = False
-        record.is_exact = not any(known.may_be_absent for known in stored.values())
-        record.is_canonical = record.is_exact and record.place not in self._schema.stored.reordered
-        record.define(fields, unknown)
+            composite.is_native = False
+        composite.is_exact = not any(known.may_be_absent for known in stored.values())
+        composite.is_canonical = (
+            composite.is_exact and composite.place not in self._schema.stored.reordered
+        )
+        composite.define(fields, unknown)
 
 
 def _steps_of(description: Composite, names: list[str]) -> dict[str, Step]:
@@ -320,10 +322,10 @@ def _constant_default(field: descriptions.Field) -> Any:
 
 
 def _settle_default(
-    record: CompositeShape, index: int, stored: StoredField, value: Any, *, is_new: bool
+    composite: CompositeShape, index: int, stored: StoredField, value: Any, *, is_new: bool
 ) -> None:
-    """Store the first default of a field, and use it for the records that lack the field."""
-    field = record.fields[index]
+    """Store the first default of a field, and use it for the composites that lack the field."""
+    field = composite.fields[index]
     default = None
     if value is not NODEFAULT and value is not UNSET:
         with suppress(*INVALID):
@@ -334,16 +336,17 @@ def _settle_default(
             stored.default = default
     if is_new and stored.default is None and value is not UNSET:
         raise SchemaError(
-            f"{record.description.cls.__name__}.{field.name} is new, and stored records lack it: "
+            f"{composite.description.cls.__name__}.{field.name} is new, and "
+            "stored records lack it: "
             f"give it a constant default, as in `{field.name}: ... | None = None`"
         )
     if stored.may_be_absent:
-        record.fields[index] = field._replace(default=stored.default)
-        record.is_native &= stored.default in {None, default}
+        composite.fields[index] = field._replace(default=stored.default)
+        composite.is_native &= stored.default in {None, default}
         is_shared = field.declared.factory is None and type(value) not in SCALARS
         is_mutable = any(shape.is_mutable for shape in field.shape.reachable())
         if default is not None and is_shared and is_mutable:
-            record.is_native = False  # msgspec would give one default object to all records
+            composite.is_native = False  # msgspec would give one default object to all composites
 
 
 def _kind_of(declared: Type) -> str:
@@ -404,13 +407,13 @@ def _factory_of(item: Shape) -> Callable[[], Any] | None:
 
 def _can_index(key: Shape) -> bool:
     """Whether each stored key decodes to a constant, which equals no other stored key."""
-    records = [shape for shape in key.reachable() if isinstance(shape, CompositeShape)]
-    are_distinct = all(each.description.compares_fields and not each.unknown for each in records)
+    composites = [shape for shape in key.reachable() if isinstance(shape, CompositeShape)]
+    are_distinct = all(each.description.compares_fields and not each.unknown for each in composites)
     return are_distinct and not key.is_mutable
 
 
 def _format_of(key: Shape) -> str:
     """Describe what the bytes of a key depend on, besides its value."""
-    records = [shape for shape in key.reachable() if isinstance(shape, CompositeShape)]
-    steps = [encode([field.step for field in record.fields]).hex() for record in records]
+    composites = [shape for shape in key.reachable() if isinstance(shape, CompositeShape)]
+    steps = [encode([field.step for field in composite.fields]).hex() for composite in composites]
     return " ".join(["exact" if key.is_exact else "inexact", *steps])

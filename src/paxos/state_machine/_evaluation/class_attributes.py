@@ -26,7 +26,7 @@ MAX_COMPARED_ITEMS: Final = 1_000_000
 """A larger one is taken for a table once commands have left this many items unchanged, in total."""
 
 MAX_OBJECTS: Final = 20_000
-"""Only this many of the containers and records in a value are compared, outermost first."""
+"""Only this many of the containers and composites in a value are compared, outermost first."""
 
 _LIBRARIES: Final = frozenset(
     {"abc", "builtins", "collections", "msgspec", "paxos", "pydantic", "sqlmodel", "typing"}

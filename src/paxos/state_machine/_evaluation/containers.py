@@ -99,7 +99,7 @@ class Keyed(Container):
                     raise shape.misfit(key)
 
     def _check_distinct(self, decoded: Any, stored: dict[bytes, bytes]) -> Any:
-        if len(decoded) != len(stored) and self.key.has_records:
+        if len(decoded) != len(stored) and self.key.has_composites:
             raise ValidationError(f"this code cannot tell all keys of {self.place} apart")
         return decoded
 

@@ -13,8 +13,8 @@ from typing import Any, Final
 from msgspec import Struct
 from msgspec.structs import force_setattr
 
+from paxos.state_machine._evaluation.composites import CompositeShape
 from paxos.state_machine._evaluation.containers import Container
-from paxos.state_machine._evaluation.records import CompositeShape
 from paxos.state_machine._evaluation.shapes import Shape
 
 type Source = Callable[[], list[Any]]
@@ -43,7 +43,7 @@ def source_of(shape: Shape, values: list[Any]) -> Source:
     if not shape.is_mutable:
         return lambda: values
     if isinstance(shape, CompositeShape):
-        return _of_records(shape, values)
+        return _of_composites(shape, values)
     if isinstance(shape, Container) and shape.item.is_mutable:
         items = source_of(shape.item, list(chain.from_iterable(values)))
         slices = list(starmap(slice, pairwise(accumulate(map(len, values), initial=0))))
@@ -51,22 +51,22 @@ def source_of(shape: Shape, values: list[Any]) -> Source:
     return lambda: list(map(shape.kind.copy, values))
 
 
-def _of_records(shape: CompositeShape, records: list[Any]) -> Source:
+def _of_composites(shape: CompositeShape, composites: list[Any]) -> Source:
     cls: Any = shape.kind
     fields = [field for field in shape.fields if field.shape.is_mutable]
     assign: Callable[[Any, str, Any], None] = object.__setattr__
     if shape.is_model:
-        make = partial(_copy_models, cls, records)
+        make = partial(_copy_models, cls, composites)
     elif issubclass(cls, Struct):
-        make = partial(_copy_structs, records)
+        make = partial(_copy_structs, composites)
         assign = force_setattr
     else:
-        make = partial(_new_objects, cls, len(records))
+        make = partial(_new_objects, cls, len(composites))
         fields = shape.fields
         if cls.__setattr__ is object.__setattr__:
             assign = setattr  # twice as fast
     columns = {
-        field.name: source_of(field.shape, list(map(attrgetter(field.name), records)))
+        field.name: source_of(field.shape, list(map(attrgetter(field.name), composites)))
         for field in fields
     }
 

@@ -17,6 +17,7 @@ from paxos.state_machine._declarations.running import RUNNING
 from paxos.state_machine._errors import CommandError
 from paxos.state_machine._evaluation.blueprint import IN_COMMAND, Blueprint
 from paxos.state_machine._evaluation.class_attributes import ClassAttributes
+from paxos.state_machine._evaluation.composites import ORIGINS, Decoded, check_unknown_fields
 from paxos.state_machine._evaluation.execution import Context, Execution, NeedsViews, Plan
 from paxos.state_machine._evaluation.instances import cannot_delete
 from paxos.state_machine._evaluation.kept import QuerySample, check_unchanged, collect
@@ -27,7 +28,6 @@ from paxos.state_machine._evaluation.limits import (
     too_many_changes,
 )
 from paxos.state_machine._evaluation.queries import CountedQuery, Query, SearchedQuery
-from paxos.state_machine._evaluation.records import ORIGINS, Decoded, check_unknown_fields
 from paxos.state_machine._evaluation.refusals import remove_views, suspects
 from paxos.state_machine._evaluation.schema import SCHEMA, SchemaError
 from paxos.state_machine._evaluation.shapes import Seen, encode
@@ -195,8 +195,10 @@ class Evaluator:
 
     def _watch_classes(self, root: Root) -> ClassAttributes:
         blueprint = self._blueprint
-        records = [*blueprint.layout(root).record_classes, *blueprint.records_in_calls]
-        self._class_attributes = ClassAttributes([blueprint.cls, blueprint.running_class, *records])
+        composites = [*blueprint.layout(root).composite_classes, *blueprint.composites_in_calls]
+        self._class_attributes = ClassAttributes(
+            [blueprint.cls, blueprint.running_class, *composites]
+        )
         return self._class_attributes
 
     def _new_layout(self, root: Root) -> Layout:
@@ -324,7 +326,7 @@ class Evaluator:
         if len(data) + call.effect_bytes > MAX_CHANGE_BYTES:
             raise too_many_changes()
         if origins:
-            origins.clear()  # or its records would count as kept
+            origins.clear()  # or its composites would count as kept
         effects = tuple(call.effects)
         adds_data = task.traits.adds_data
         return Evaluation(data, result, error, effects, changes.growth, adds_data, is_undone=False)

@@ -14,6 +14,7 @@ from paxos.state_machine._database.rows import Rows, effect_followers
 from paxos.state_machine._declarations.effects import Effect
 from paxos.state_machine._declarations.methods import traits_of
 from paxos.state_machine._evaluation.cache import MIN_RUN, ScanCache
+from paxos.state_machine._evaluation.composites import CompositeShape
 from paxos.state_machine._evaluation.costs import report_decoding
 from paxos.state_machine._evaluation.handled_errors import LISTENER
 from paxos.state_machine._evaluation.layout import Layout
@@ -24,7 +25,6 @@ from paxos.state_machine._evaluation.limits import (
 )
 from paxos.state_machine._evaluation.list_views import LIST_VIEWS
 from paxos.state_machine._evaluation.map_views import MAP_VIEWS
-from paxos.state_machine._evaluation.records import CompositeShape
 from paxos.state_machine._evaluation.shapes import Shape
 from paxos.state_machine._evaluation.undo import Undo
 from paxos.state_machine._evaluation.views import BaseView
@@ -116,7 +116,7 @@ class Execution:
         cache: ScanCache | None = None,
         reads: set[Path] | None = None,
     ) -> None:
-        """Only a query has a `cache`. It may assume that frozen records do not change."""
+        """Only a query has a `cache`. It may assume that frozen composites do not change."""
         self.root = root
         self.layout = layout
         self.reads = reads
@@ -179,7 +179,7 @@ class Execution:
             and member.may_be(node)
             and not _stays_whole(member, node)
         ):
-            return self._open_record(member, node, path)
+            return self._open_composite(member, node, path)
         if member not in self._plan.real:
             report_decoding(member, node)
         return self._decode(shape, join(node), path)
@@ -192,7 +192,7 @@ class Execution:
         except INVALID as error:
             raise self.layout.failed_read(shape, error) from error
 
-    def _open_record(self, shape: CompositeShape, node: Node, path: Path) -> Any:
+    def _open_composite(self, shape: CompositeShape, node: Node, path: Path) -> Any:
         if self.reads is not None:  # also the fields that are absent
             self.reads.update((*path, field.step, None) for field in shape.fields)
             if shape.description.is_positional:
@@ -229,7 +229,7 @@ class Execution:
 
     def tracks(self, shape: Shape) -> bool:
         """Whether to keep a decoded value until the call ends: it may change, or meet `is`."""
-        return shape.is_mutable or shape.has_records
+        return shape.is_mutable or shape.has_composites
 
     def next_plan(self) -> Plan:
         """Return the plan for another run, which is needed after `refused` or `needs_views`."""

@@ -6,8 +6,8 @@ from typing import NamedTuple
 
 from msgspec import NODEFAULT, UNSET
 
+from paxos.state_machine._evaluation.composites import CompositeShape
 from paxos.state_machine._evaluation.layout import Layout
-from paxos.state_machine._evaluation.records import CompositeShape
 from paxos.state_machine._evaluation.schema import (
     Stored,
     StoredField,
@@ -35,8 +35,10 @@ def release_schema(own: Layout) -> Stored:
     stored = decode_schema(own.schema_with_handles(names))
     stored.limits = own.limits
     shapes = [part for shape, _ in own.attributes.values() for part in shape.reachable()]
-    for record in [shape for shape in shapes if isinstance(shape, CompositeShape)]:
-        for field, entry in zip(record.fields, stored.records[record.place].values(), strict=False):
+    for composite in [shape for shape in shapes if isinstance(shape, CompositeShape)]:
+        for field, entry in zip(
+            composite.fields, stored.composites[composite.place].values(), strict=False
+        ):
             if entry.default is None and field.declared.default is not NODEFAULT:
                 entry.default = NIL
                 entry.may_be_absent = True
@@ -59,9 +61,9 @@ def gaps_between(writer: Stored, reader: Stored) -> list[Gap]:
     for place, written in writer.places.items():
         if place in reader.places:
             gaps += [Gap(place, each) for each in _unknown_values(written, reader.places[place])]
-    for place, fields in writer.records.items():
-        if place and place in reader.records:
-            gaps += _gaps_in_record(place, fields, reader.records[place])
+    for place, fields in writer.composites.items():
+        if place and place in reader.composites:
+            gaps += _gaps_in_composite(place, fields, reader.composites[place])
     return [*gaps, *_looser_limits(writer, reader)]
 
 
@@ -99,7 +101,7 @@ def _unknown_values(written: StoredPlace, read: StoredPlace) -> Iterator[str]:
             yield f"the value {value}"
 
 
-def _gaps_in_record(
+def _gaps_in_composite(
     place: str, written: dict[str, StoredField], read: dict[str, StoredField]
 ) -> Iterator[Gap]:
     for name, field in read.items():

@@ -10,8 +10,8 @@ from sys import getrefcount, maxsize
 from typing import Any, Final
 
 from paxos.errors import MisuseError
+from paxos.state_machine._evaluation.composites import CompositeShape
 from paxos.state_machine._evaluation.execution import Execution
-from paxos.state_machine._evaluation.records import CompositeShape
 from paxos.state_machine._evaluation.shapes import Seen, Shape, View
 from paxos.state_machine._types.composites import cached_properties
 from paxos.state_machine._types.contents import Contents
@@ -155,7 +155,7 @@ def check_unchanged(before: Before, seen: Seen) -> None:
 
 
 def _has_changed(contents: Contents, shape: Shape) -> bool:
-    """Reading a `cached_property` also changes a record, but not its state."""
+    """Reading a `cached_property` also changes a composite, but not its state."""
     if not contents.has_changed():
         return False
     cached = cached_properties(shape.kind) if isinstance(shape, CompositeShape) else None
@@ -165,8 +165,8 @@ def _has_changed(contents: Contents, shape: Shape) -> bool:
     return _ids_without(cached, contents) != _ids_without(cached, now)
 
 
-def _ids_without(names: set[str], record: Contents) -> dict[str, int]:
-    attributes = zip(record.keys, record.items, strict=False)
+def _ids_without(names: set[str], composite: Contents) -> dict[str, int]:
+    attributes = zip(composite.keys, composite.items, strict=False)
     return {name: id(item) for name, item in attributes if name not in names}
 
 

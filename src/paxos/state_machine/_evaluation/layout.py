@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from paxos.errors import MisuseError
 from paxos.state_machine._declarations.effects import effect_attributes
 from paxos.state_machine._evaluation.builder import Builder
-from paxos.state_machine._evaluation.records import CompositeShape
+from paxos.state_machine._evaluation.composites import CompositeShape
 from paxos.state_machine._evaluation.schema import SCHEMA, Handle, Schema, StoredHandle
 from paxos.state_machine._evaluation.shapes import Shape, encode
 from paxos.state_machine._evaluation.writing import encoded
@@ -56,13 +56,13 @@ class Layout:
         self.limits = builder.limits
         self.renames = builder.has_renames
         shapes = [part for shape, _ in self.attributes.values() for part in shape.reachable()]
-        records = [shape for shape in shapes if isinstance(shape, CompositeShape)]
-        self.record_classes = [record.description.cls for record in records]
-        self.needs_origins = any(record.keeps_origin for record in records)
+        composites = [shape for shape in shapes if isinstance(shape, CompositeShape)]
+        self.composite_classes = [composite.description.cls for composite in composites]
+        self.needs_origins = any(composite.keeps_origin for composite in composites)
         self.has_ordered_dicts = any(shape.kind is OrderedDict for shape in shapes)
         self._initial = initial
         self._has_schema = self.schema == stored
-        self._complete_length = 1 + len(schema.stored.records[""]) if self._has_schema else None
+        self._complete_length = 1 + len(schema.stored.composites[""]) if self._has_schema else None
         """A root with this many keys has this schema, and each attribute that it lists."""
 
     def additions(self, root: Root, leaf_bytes: int) -> Root:

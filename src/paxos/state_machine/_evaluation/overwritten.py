@@ -16,7 +16,7 @@ def assigned_attributes(cls: type) -> set[str]:
 
 
 def check_not_overwritten(
-    record: Any,
+    composite: Any,
     post_init: Callable[[Any], object],
     names: Iterable[str],
     was_changed: Callable[[str], bool],
@@ -25,26 +25,26 @@ def check_not_overwritten(
 
     It may derive a field that the command has left alone, or normalize one, as `lower` does.
     """
-    reread = _after(post_init, record, {})
+    reread = _after(post_init, composite, {})
     if reread is None:  # storing it will report the error
         return
     for name in names:
         value = getattr(reread, name)
-        if _is_equal(value, getattr(record, name)) or not was_changed(name):
+        if _is_equal(value, getattr(composite, name)) or not was_changed(name):
             continue
-        probe = _after(post_init, record, {name: object()})
+        probe = _after(post_init, composite, {name: object()})
         if probe is not None and _is_equal(getattr(probe, name), value):
             raise MisuseError(
-                f"{type(record).__name__}.{name} is set again at each read, by "
+                f"{type(composite).__name__}.{name} is set again at each read, by "
                 f"`{getattr(post_init, '__name__', '__post_init__')}`, so this change would be "
                 "lost: give the field a default, or set it where the record is created"
             )
 
 
-def _after(post_init: Callable[[Any], object], record: Any, fields: dict[str, object]) -> Any:
+def _after(post_init: Callable[[Any], object], composite: Any, fields: dict[str, object]) -> Any:
     """Return a copy with these fields on which `post_init` has run, or None if that fails."""
-    duplicate = copy(record)
-    assign = force_setattr if isinstance(record, Struct) else object.__setattr__
+    duplicate = copy(composite)
+    assign = force_setattr if isinstance(composite, Struct) else object.__setattr__
     for name, value in fields.items():
         assign(duplicate, name, value)
     try:

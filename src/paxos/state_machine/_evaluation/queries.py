@@ -1,6 +1,6 @@
 """Fails a query that has tried to write, because its caller would take that for a lasting change.
 
-A query may still sort a list, edit a record, or fill in a default. Such changes are dropped.
+A query may still sort a list, edit a composite, or fill in a default. Such changes are dropped.
 """
 
 from collections import defaultdict
@@ -45,7 +45,7 @@ class Query(Invocation):
         value = call.state[name]
         shape = call.layout.attributes[name][0].of_value(value)
         if not isinstance(shape, Container) and not isinstance(value, bytearray):
-            return  # a `TypedDict` is a record
+            return  # a `TypedDict` is a composite
         if isinstance(shape, DictShape) and growth > 0:
             defaults = getattr(value, "_defaults", None)
             if shape.kind is defaultdict or growth == defaults:

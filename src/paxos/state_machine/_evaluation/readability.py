@@ -7,9 +7,9 @@ from typing import Any, Final, NamedTuple
 
 from msgspec import NODEFAULT, msgpack
 
+from paxos.state_machine._evaluation.composites import CompositeShape, entries_in
 from paxos.state_machine._evaluation.containers import Keyed, ListShape
 from paxos.state_machine._evaluation.layout import Layout
-from paxos.state_machine._evaluation.records import CompositeShape, entries_in
 from paxos.state_machine._evaluation.schema import StoredPlace, can_read, source_of
 from paxos.state_machine._evaluation.shapes import Shape
 from paxos.state_machine._tree.nodes import NIL, Node, Root, are_leaves, join, split
@@ -89,7 +89,7 @@ class _Search:
         if isinstance(shape, Keyed) and shape.may_be(node):
             yield from self.values(shape.key, node, line)
             yield from self.values(shape.item, node.values(), line)
-            if shape.key.has_records:
+            if shape.key.has_composites:
                 yield from _check_distinct(shape.key, node)
         elif isinstance(shape, ListShape) and shape.may_be(node):
             start, _ = shape.bound_of(node)
@@ -99,15 +99,15 @@ class _Search:
         elif not _can_decode(declared, [join(node)]):
             raise _UnreadableError(declared, _GO_BACK)
 
-    def _fields(self, record: CompositeShape, node: Node) -> Iterator[None]:
+    def _fields(self, composite: CompositeShape, node: Node) -> Iterator[None]:
         entries = entries_in(node)
-        for field in record.fields:
+        for field in composite.fields:
             declared = field.declared
-            line = _Declaration(record.description.cls.__name__, field.name, declared.annotation)
+            line = _Declaration(composite.description.cls.__name__, field.name, declared.annotation)
             if field.step in entries:
                 yield from self.values(field.shape, [entries[field.step]], line)
             elif field.default is None and declared.default is NODEFAULT:
-                raise _UnreadableError(field.shape, _give_default(line, record))
+                raise _UnreadableError(field.shape, _give_default(line, composite))
 
     def _remedy(self, shape: Shape, leaf: bytes, line: _Declaration) -> str:
         stored = self._places.get(shape.place, StoredPlace([]))
@@ -156,9 +156,9 @@ def _widen(line: _Declaration, old: str, new: str) -> str:
     return f"write `{line.name}: {widened}` in {line.owner}"
 
 
-def _give_default(line: _Declaration, record: CompositeShape) -> str:
+def _give_default(line: _Declaration, composite: CompositeShape) -> str:
     annotation = source_of(line.annotation)
-    if record.description.is_dict:
+    if composite.description.is_dict:
         return f"write `{line.name}: NotRequired[{annotation}]` in {line.owner}"
     optional = annotation.removesuffix(" | None")
     return f"write `{line.name}: {optional} | None = None` in {line.owner}"

@@ -5,7 +5,7 @@ code cannot take a renamed field for a new one.
 
 This is a stored format: an encoded `Stored`, in the attribute `__schema__`. A *place* is a path
 such as `orders[key].lines[]`, which is made of stored names. Class names play no role, except as
-the tag of a struct, or in a union of records without tags.
+the tag of a struct, or in a union of composites without tags.
 """
 
 import re
@@ -38,13 +38,13 @@ class SchemaError(MisuseError):
 
 
 class StoredField(Struct, omit_defaults=True):
-    """An attribute, or a field of a record."""
+    """An attribute, or a field of a composite."""
 
     default: bytes | None = None
     """The first constant default that it had."""
 
     may_be_absent: bool = False
-    """Whether a stored record can lack it. Such a record has that default."""
+    """Whether a stored composite can lack it. Such a composite has that default."""
 
 
 class StoredPlace(Struct, omit_defaults=True):
@@ -81,16 +81,16 @@ class Stored(Struct):
     version: Literal[1] = 1
     places: dict[str, StoredPlace] = field(default_factory=dict[str, StoredPlace])
 
-    records: dict[str, dict[str, StoredField]] = field(
-        default_factory=dict[str, dict[str, StoredField]]
+    composites: dict[str, dict[str, StoredField]] = field(
+        default_factory=dict[str, dict[str, StoredField]], name="records"
     )
     """The fields at each place, in the order in which they were added. "" has the attributes."""
 
     recursions: dict[str, str] = field(default_factory=dict[str, str])
-    """The places whose records are described at another place."""
+    """The places whose composites are described at another place."""
 
     reordered: list[str] = field(default_factory=list[str])
-    """The places whose records have had their fields in another order, too."""
+    """The places whose composites have had their fields in another order, too."""
 
     handles: dict[str, StoredHandle] | UnsetType = UNSET
     """By their stored names. Only format level 2 has them, because 0.12.0 would drop them."""
@@ -148,23 +148,23 @@ class Schema:
         return msgpack.encode(self.stored)
 
     def is_removed(self, place: str, owner: str, name: str, removed: AbstractSet[str]) -> bool:
-        """Whether the class of a record, or that of the machine, has declared a removal."""
+        """Whether the class of a composite, or that of the machine, has declared a removal."""
         if name in removed or not {f"{owner}.{name}", f"{place}.{name}"}.isdisjoint(self._removed):
             return True
-        attributes = [*self.stored.records.get("", ()), *(self.stored.handles or ())]
+        attributes = [*self.stored.composites.get("", ()), *(self.stored.handles or ())]
         return name in self._removed and name not in attributes
 
     def declare_fields(
         self, place: str, owner: str, declared: list[tuple[str, Any]], removed: AbstractSet[str]
     ) -> tuple[dict[str, StoredField], set[str]]:
-        """Return all fields at a place, and the names of those that its stored records lack.
+        """Return all fields at a place, and the names of those that its stored composites lack.
 
         `declared` has the stored name and the annotation of each field in this code.
         """
         names = [name for name, _ in declared]
         _check_distinct(owner, names)
-        is_known = place in self.stored.records
-        fields = self.stored.records.setdefault(place, {})
+        is_known = place in self.stored.composites
+        fields = self.stored.composites.setdefault(place, {})
         for name in [name for name in fields if name not in names]:
             fields[name].may_be_absent = bool(place)  # the root keeps its attributes
             if not self.is_removed(place, owner, name, removed):

@@ -78,7 +78,7 @@ class Shape:
 
     is_native = True
     is_mutable = False
-    has_records = False
+    has_composites = False
     has_containers = False
     has_datetimes = False
 
@@ -138,14 +138,14 @@ class Shape:
         self.is_exact = all(shape.is_exact for shape in shapes)
         self.is_canonical = all(shape.is_canonical for shape in shapes)
         self.is_mutable = any(shape.is_mutable for shape in shapes)
-        self.has_records = any(shape.has_records for shape in shapes)
+        self.has_composites = any(shape.has_composites for shape in shapes)
         self.has_containers = any(shape.has_containers for shape in shapes)
         self.has_datetimes = any(shape.has_datetimes for shape in shapes)
         self.has_offsets = any(shape.has_offsets for shape in shapes)
         self.has_instant_keys = any(shape.finds_instants for shape in shapes)
         has_inspected = any(shape.is_inspected for shape in shapes)
         self.is_inspected = (
-            has_inspected or self.is_mutable or self.has_records or self.has_containers
+            has_inspected or self.is_mutable or self.has_composites or self.has_containers
         )
         derives_fields = any(each.composite.post_init for each in self.declared.composites)
         self._checks_floats = not derives_fields and any(shape.kind is float for shape in shapes)

@@ -13,8 +13,8 @@ from operator import attrgetter, is_not, ne
 from sys import getrefcount
 from typing import Any, Final
 
+from paxos.state_machine._evaluation.composites import CompositeShape
 from paxos.state_machine._evaluation.containers import Container
-from paxos.state_machine._evaluation.records import CompositeShape
 from paxos.state_machine._evaluation.shapes import Adapted, Shape
 
 type Finder = Callable[[], Iterable[int]]
@@ -45,40 +45,40 @@ def finder_of(shape: Shape, values: list[Any], depth: int = 0) -> Finder:
 
 
 def _is_constant(shape: Shape) -> bool:
-    """Even a frozen record can be changed, with `object.__setattr__`."""
-    if shape.is_mutable or shape.has_records:
+    """Even a frozen composite can be changed, with `object.__setattr__`."""
+    if shape.is_mutable or shape.has_composites:
         return False
     return not any(isinstance(each, Adapted) for each in shape.reachable())
 
 
 def _finder_of_changes(shape: Shape, values: list[Any], depth: int) -> Finder | None:
-    """Return None unless these are ordinary records or containers."""
+    """Return None unless these are ordinary composites or containers."""
     if depth > _MAX_DEPTH or any(map(is_not, map(type, values), repeat(shape.kind))):
         return None
     if isinstance(shape, CompositeShape) and shape.has_only_fields and not shape.keeps_origin:
-        return _of_records(shape, values, depth)
+        return _of_composites(shape, values, depth)
     if isinstance(shape, Container) and shape.kind in _CONTAINERS:
         return _of_containers(shape, values, depth)
     return None
 
 
-def _of_records(shape: CompositeShape, records: list[Any], depth: int) -> Finder:
+def _of_composites(shape: CompositeShape, composites: list[Any], depth: int) -> Finder:
     getters = [attrgetter(field.name) for field in shape.fields]
-    columns = [list(map(get, records)) for get in getters]
+    columns = [list(map(get, composites)) for get in getters]
     finders = list(map(finder_of, shape.parts, columns, repeat(depth + 1)))
     has_mutable_parts = any(part.is_mutable for part in shape.parts)
 
     def find() -> Iterator[int]:
-        if not shape.are_ordinary(records):
-            yield from range(len(records))
+        if not shape.are_ordinary(composites):
+            yield from range(len(composites))
             return
-        if has_mutable_parts and hasattr(records[0], "__dict__"):  # sharing it shares the parts
-            yield from _shared(list(map(vars, records)), _IN_A_LIST + 1)
+        if has_mutable_parts and hasattr(composites[0], "__dict__"):  # sharing it shares the parts
+            yield from _shared(list(map(vars, composites)), _IN_A_LIST + 1)
         for get, column, find_inner in zip(getters, columns, finders, strict=True):
             try:
-                yield from _where(map(is_not, map(get, records), column))
+                yield from _where(map(is_not, map(get, composites), column))
             except AttributeError:  # a field was deleted
-                yield from range(len(records))
+                yield from range(len(composites))
             yield from find_inner()
 
     return find

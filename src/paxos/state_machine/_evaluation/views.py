@@ -378,7 +378,7 @@ class BaseView(Operand):
         return self.copy()
 
     def __deepcopy__(self, memo: dict[int, Any]) -> Any:
-        if self._shape.has_records:  # `dataclasses.asdict` would leave them as they are
+        if self._shape.has_composites:  # `dataclasses.asdict` would leave them as they are
             self._fall_back()
         return deepcopy(self.copy(), memo)
 

@@ -8,9 +8,9 @@ from typing import Any, Final
 from msgspec import UNSET
 
 from paxos.errors import MisuseError
+from paxos.state_machine._evaluation.composites import ORIGINS, CompositeShape, entries_in
 from paxos.state_machine._evaluation.containers import SetShape
 from paxos.state_machine._evaluation.limits import MAX_CHANGE_BYTES, too_many_changes
-from paxos.state_machine._evaluation.records import ORIGINS, CompositeShape, entries_in
 from paxos.state_machine._evaluation.shapes import Anything, Shape, encode
 from paxos.state_machine._evaluation.views import BaseView
 from paxos.state_machine._tree.changes import DELETE, MOVE_FIRST, SET, SPLICE, Change, differences
@@ -45,7 +45,7 @@ class TreeChanges:
             if isinstance(value, BaseView) and value._node is old:  # pyright: ignore[reportPrivateUsage] - hidden from users
                 value._write(self, path)  # pyright: ignore[reportPrivateUsage] - hidden from users
                 return
-            if self._update_record(shape, old, value, path):
+            if self._update_composite(shape, old, value, path):
                 return
         data = encoded(shape, value, old)
         size = len(data)
@@ -78,15 +78,15 @@ class TreeChanges:
         self._count(len(encode(found)))
         self.found += found
 
-    def _update_record(self, shape: Shape, old: Node, value: Any, path: Path) -> bool:
-        """Write a large record field by field. Return False if that is not possible."""
-        record = shape.of_node(old)
-        if not isinstance(record, CompositeShape) or not _has_same_fields(record, old, value):
+    def _update_composite(self, shape: Shape, old: Node, value: Any, path: Path) -> bool:
+        """Write a large composite field by field. Return False if that is not possible."""
+        composite = shape.of_node(old)
+        if not isinstance(composite, CompositeShape) or not _has_same_fields(composite, old, value):
             return False
-        if record.description.post_init is not None:  # as decoding would, it checks and derives
-            record.description.post_init(value)
+        if composite.description.post_init is not None:  # as decoding would, it checks and derives
+            composite.description.post_init(value)
         entries = entries_in(old)
-        for field, item in record.values_of(value):
+        for field, item in composite.values_of(value):
             node = entries.get(field.step)
             if item is UNSET:
                 if node is not None:
@@ -147,29 +147,29 @@ def _screen_of(shape: Shape) -> Callable[[Any], bool]:
     """Return a quick test of whether a value is worth measuring."""
     if any(each.kind in CONTAINERS or isinstance(each, Anything) for each in shape.reachable()):
         return lambda value: value is not None
-    if not shape.has_records:
+    if not shape.has_composites:
         return lambda scalar: length_hint(scalar) >= _HUGE
     paths = _paths_in(shape)
     if not paths:
         return lambda value: value is not None
     scalars_of = attrgetter(*paths, paths[0])  # with one path, it would return no tuple
 
-    def has_long_text(record: Any) -> bool:
+    def has_long_text(composite: Any) -> bool:
         try:
-            return sum(map(length_hint, scalars_of(record))) >= _HUGE
-        except AttributeError:  # a record is absent, or a plain tuple
+            return sum(map(length_hint, scalars_of(composite))) >= _HUGE
+        except AttributeError:  # a composite is absent, or a plain tuple
             return True
 
     return has_long_text
 
 
 def _paths_in(shape: Shape) -> list[str]:
-    """Return the dotted names of all scalars in a record, or none if they depend on its value."""
+    """Return the dotted names of a composite's scalars, or none if they depend on its value."""
     if not isinstance(shape, CompositeShape):
         return []
     paths: list[str] = []
     for field in shape.fields:
-        if not field.shape.has_records:
+        if not field.shape.has_composites:
             paths.append(field.name)
         elif shape not in field.shape.reachable() and (inner := _paths_in(field.shape)):
             paths += [f"{field.name}.{path}" for path in inner]
@@ -186,21 +186,21 @@ def _check_growth(value: Any, old: Node | None) -> None:
         raise too_many_changes()
 
 
-def _has_same_fields(shape: CompositeShape, old: Node, record: Any) -> bool:
-    """Whether a record can be written by setting the fields of this branch."""
-    if record.__class__ is not shape.kind or not shape.may_be(old) or shape.has_extras:
+def _has_same_fields(shape: CompositeShape, old: Node, composite: Any) -> bool:
+    """Whether a composite can be written by setting the fields of this branch."""
+    if composite.__class__ is not shape.kind or not shape.may_be(old) or shape.has_extras:
         return False
     if shape.description.is_positional:
         is_complete = all(field.step in entries_in(old) for field in shape.fields)
-        if not is_complete or any(item is UNSET for _, item in shape.values_of(record)):
+        if not is_complete or any(item is UNSET for _, item in shape.values_of(composite)):
             return False
     if shape.kind is dict:
         steps = {field.name: field.step for field in shape.fields}
-        if [steps[name] for name in record] != [key for key in old if key not in shape.unknown]:
+        if [steps[name] for name in composite] != [key for key in old if key not in shape.unknown]:
             return False
     if not shape.unknown:
         return True
-    origin = (ORIGINS.get() or {}).get(id(record))
+    origin = (ORIGINS.get() or {}).get(id(composite))
     return origin is not None and origin.node is old
 
 

@@ -16,7 +16,7 @@ from zlib import crc32
 from msgspec import msgpack
 
 from paxos._history.running_rules import hosts_machines
-from paxos.state_machine._calls.composite import OBJECTS, OWN, components_of, own_machine
+from paxos.state_machine._calls.combined import OBJECTS, OWN, components_of, own_machine
 from paxos.state_machine._classes.application import (
     MachineMethod,
     StateMachine,

@@ -4,7 +4,7 @@ import msgspec
 
 from paxos.codec._decision import UNREADABLE
 from paxos.log.entries import Commands, Entry
-from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._calls.combined import own_machine
 from paxos.state_machine._calls.sessions import ClientRequest, decode_requests
 from paxos.state_machine._classes.application import (
     AnyMethod,

@@ -1,6 +1,6 @@
 """Finds the commands of a class that are marked with `@migration`."""
 
-from paxos.state_machine._calls.composite import own_machine
+from paxos.state_machine._calls.combined import own_machine
 from paxos.state_machine._classes.application import StateMachine, command_table_of
 from paxos.state_machine._declarations.methods import traits_of
 from paxos.state_machine._disk.machine import DiskStateMachine

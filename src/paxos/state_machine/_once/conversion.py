@@ -9,9 +9,9 @@ from typing import Any
 
 from paxos.state_machine._classes.application import TypedStateMachine
 from paxos.state_machine._declarations.attributes import state_hints
+from paxos.state_machine._evaluation.composites import CompositeShape, entries_in
 from paxos.state_machine._evaluation.containers import DictShape, ListShape
 from paxos.state_machine._evaluation.layout import Layout
-from paxos.state_machine._evaluation.records import CompositeShape, entries_in
 from paxos.state_machine._evaluation.schema import SCHEMA
 from paxos.state_machine._evaluation.shapes import Shape, encode
 from paxos.state_machine._tree.nodes import Node, entries_of, is_map, items_of, split

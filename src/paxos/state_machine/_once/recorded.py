@@ -10,7 +10,7 @@ from msgspec import Struct, msgpack
 from paxos.codec._decision import UNREADABLE, MalformedError
 from paxos.codec._decoders import msgpack_decoder
 from paxos.messages import Number
-from paxos.state_machine._calls.composite import Composite, own_machine
+from paxos.state_machine._calls.combined import Combined, own_machine
 from paxos.state_machine._calls.sessions import RecordPart, StepID
 from paxos.state_machine._classes.application import StateMachine
 from paxos.state_machine._database.rows import Rows
@@ -113,7 +113,7 @@ class Recorded:
         """Replace the state of the user's machine, which may be beside the shared objects."""
         own = own_machine(machine)
         self.blueprint = blueprint
-        self.host = machine.record_host if isinstance(machine, Composite) else RecordHost()
+        self.host = machine.record_host if isinstance(machine, Combined) else RecordHost()
         self.evaluator = Evaluator(blueprint)
         """For the thread of the replica."""
 

@@ -9,7 +9,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from paxos.errors import FaultError
-from paxos.state_machine._calls.composite import Composite, own_machine
+from paxos.state_machine._calls.combined import Combined, own_machine
 from paxos.state_machine._calls.sessions import Boundary, Seal
 from paxos.state_machine._classes.application import StateMachine, TypedStateMachine, name_of
 from paxos.state_machine._classes.mode import Mode, mode_of, why_classic, why_not_classic
@@ -130,7 +130,7 @@ class Switch:
         blueprint = self._require_blueprint()
         tree = yield from self.tree_of(machine, boundary)
         chunks = tree.snapshot()
-        if isinstance(machine, Composite) and machine.has_objects:
+        if isinstance(machine, Combined) and machine.has_objects:
             yield from machine.record_host.rewrite_calls(partial(named, type(machine.own)))
             # Old calls have also set timers and queued jobs, on which records will build.
             chunks = chain(chunks, machine.objects.snapshot())
@@ -183,7 +183,7 @@ class Switch:
             raise SwitchError(f"this state belongs to a subclass of {base}: start with that class")
         if database is not None and recorded.receipts is not None:
             recorded.receipts.restore(database)
-        if isinstance(machine, Composite):
+        if isinstance(machine, Combined):
             machine.restore(chain(first_of_objects, chunks))
 
     def _require_blueprint(self) -> Blueprint:
@@ -197,7 +197,7 @@ class Switch:
 
 def is_own_active(machine: StateMachine) -> bool:
     """Whether calls reach the user's class. One that was added to a log waits for activation."""
-    return not isinstance(machine, Composite) or machine.has_own
+    return not isinstance(machine, Combined) or machine.has_own
 
 
 def _until_objects(chunks: Iterable[bytes], first_of_objects: list[bytes]) -> Iterator[bytes]:

@@ -1,8 +1,8 @@
 """Sets or deletes one value, as a command of the user's class would.
 
-The value and what encloses it are edited as bytes, up to the nearest large container or record.
+The value and what encloses it are edited as bytes, up to the nearest large container or composite.
 The class decodes those bytes, which checks them, and the result is assigned like any other object.
-So frozen records can be corrected too, and so can a value that the class cannot read.
+So frozen composites can be corrected too, and so can a value that the class cannot read.
 """
 
 import re
@@ -17,15 +17,15 @@ from msgspec import msgpack
 from paxos.codec._decision import UNREADABLE
 from paxos.state_machine._declarations.running import RUNNING
 from paxos.state_machine._errors import CommandError, words
+from paxos.state_machine._evaluation.composites import CompositeShape
 from paxos.state_machine._evaluation.containers import DictShape, ListShape, SetShape
-from paxos.state_machine._evaluation.records import CompositeShape
 from paxos.state_machine._evaluation.shapes import Shape, View
 from paxos.state_machine._operator import scalars
 from paxos.state_machine._operator.calls import HAS_DATABASE, Edit, Edited
 from paxos.state_machine._operator.finding import Found, Link, find, require, top_of
 from paxos.state_machine._operator.listing import count_items, text_of
 from paxos.state_machine._operator.outline import SetForm, first_index, json_text
-from paxos.state_machine._operator.validators import has_validators, records_in, run_validators
+from paxos.state_machine._operator.validators import composites_in, has_validators, run_validators
 from paxos.state_machine._tree.nodes import NIL, Node, is_smaller, join
 
 MAX_SHOWN_BYTES: Final = 16 << 10
@@ -188,10 +188,10 @@ def _decoded(shape: Shape, enclosing: Found, data: bytes, target: Found) -> Any:
         value = shape.decode(data)
     except Exception as error:  # from any `__post_init__`
         raise CommandError(f"the class refuses this {target.text}: {words(error):.600}") from error
-    for record, fields in records_in(shape, value):
+    for composite, fields in composites_in(shape, value):
         # msgspec leaves the default of an omitted field in the class, and then does not store it.
-        if is_dataclass(record) and hasattr(record, "__dict__"):
-            vars(record).update(fields)
+        if is_dataclass(composite) and hasattr(composite, "__dict__"):
+            vars(composite).update(fields)
     return value
 
 
@@ -264,6 +264,6 @@ def _field_slot(outer: _Slot, shape: CompositeShape, link: Link) -> _Slot | None
     field = next((field for field in shape.fields if field.step == link.step), None)
     if field is None or shape.description.is_frozen or not shape.has_only_fields:
         return None
-    record = outer.get()
-    assign = partial(setattr, record, field.name)
-    return _Slot(field.shape, partial(getattr, record, field.name), assign)
+    composite = outer.get()
+    assign = partial(setattr, composite, field.name)
+    return _Slot(field.shape, partial(getattr, composite, field.name), assign)

@@ -1,7 +1,8 @@
 """Turns stored bytes and paths into JSON and back, by the stored schema alone.
 
-A record is an object with the stored names of its fields, and a set is an array. A key is written
-as a *word*: as JSON, in which a string needs no quotes. Words also name the steps of a path.
+A composite is an object with the stored names of its fields, and a set is an array. A key is
+written as a *word*: as JSON, in which a string needs no quotes. Words also name the steps of a
+path.
 """
 
 import re
@@ -40,7 +41,7 @@ _ANYWHERE: Final = "?"
 """A place that no schema has, so that it may hold anything."""
 
 _PLAIN: Final = frozenset({str, int, bool, type(None)})
-_RECORD: Final = re.compile(r"(record|row)(?: named (.*))?", re.DOTALL)
+_COMPOSITE: Final = re.compile(r"(record|row)(?: named (.*))?", re.DOTALL)
 _LABEL: Final = "a type named "
 _TUPLE: Final = "tuple of "
 
@@ -87,8 +88,12 @@ class Outline:
         return [form for kind in self.kinds for form in self._forms_of(kind)]
 
     def _forms_of(self, kind: str) -> list[Form]:
-        if record := _RECORD.fullmatch(kind):
-            return [_Row(self, record[2]) if record[1] == "row" else _Record(self, record[2])]
+        if composite := _COMPOSITE.fullmatch(kind):
+            return [
+                _Row(self, composite[2])
+                if composite[1] == "row"
+                else _Composite(self, composite[2])
+            ]
         if kind.startswith(_LABEL):
             return [_Labeled(self, kind.removeprefix(_LABEL))]
         if kind.startswith(_TUPLE):
@@ -197,7 +202,7 @@ class Outline:
         return True
 
     def form_with(self, step: Step) -> Form:
-        """A path has no tags, so in a union, this is the first record that has such a field."""
+        """A path has no tags, so in a union, this is the first composite that has such a field."""
         forms = [*self.forms, *self.at(_ANYWHERE).forms]
         return next(form for form in forms if form.has(step))
 
@@ -407,13 +412,13 @@ class _Labeled(_Named):
         return value.__class__ is dict and value.keys() == self._places.keys()
 
 
-class _Record(_Named):
-    """A record that is stored as a map, after its tag if it has one."""
+class _Composite(_Named):
+    """A composite that is stored as a map, after its tag if it has one."""
 
     def __init__(self, owner: Outline, tag: str | None) -> None:
         place = owner.place if tag is None else f"{owner.place}({tag})"
         place = owner.stored.recursions.get(place, place)
-        fields = owner.stored.records.get(place, {})
+        fields = owner.stored.composites.get(place, {})
         super().__init__(owner, {name: f"{place}.{name}" if place else name for name in fields})
         self._tag = tag
         self._defaults = {
@@ -457,8 +462,8 @@ class _Record(_Named):
         return {name: value[name] for name in first if name in value} | value
 
 
-class _Row(_Record):
-    """A record that is stored as an array. JSON may give it as an object or as an array."""
+class _Row(_Composite):
+    """A composite that is stored as an array. JSON may give it as an object or as an array."""
 
     def __init__(self, owner: Outline, tag: str | None) -> None:
         super().__init__(owner, tag)

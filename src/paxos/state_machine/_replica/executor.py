@@ -20,7 +20,7 @@ from paxos._history.running_rules import hosts_machines, runs_commands
 from paxos.codec._decision import MAX_VALUE_BYTES
 from paxos.errors import FaultError
 from paxos.log.entries import Entry
-from paxos.state_machine._calls.composite import Composite, Fired, WithObjects
+from paxos.state_machine._calls.combined import Combined, Fired, WithObjects
 from paxos.state_machine._calls.journals import follow_log, journal_of
 from paxos.state_machine._calls.sessions import (
     MAX_POSITION,
@@ -226,7 +226,7 @@ class Executor[M: StateMachine]:
         self._may_meet_old_calls = self.switch.blueprint is not None
         machine: object = self.machine
         self._objects: ChangeSource = NoObjects()
-        if isinstance(machine, Composite):
+        if isinstance(machine, Combined):
             self._objects = machine.objects
         if self.trail is not None:
             self.trail.follow(self._objects)
@@ -302,7 +302,7 @@ class Executor[M: StateMachine]:
     def _run_timers(self, must_pause: Callable[[], bool] | None) -> bool:
         """Run the commands of the timers that are due. Return False after a pause."""
         machine: object = self.machine
-        if not isinstance(machine, Composite):
+        if not isinstance(machine, Combined):
             return True
         while machine.objects.due_calls and (command := machine.take_due()) is not None:
             self._require_replay()
@@ -332,7 +332,7 @@ class Executor[M: StateMachine]:
             self._report_slow(where, "command", command, took)
         return outcome
 
-    def _on_failed_timer(self, machine: Composite, command: bytes, outcome: Outcome) -> None:
+    def _on_failed_timer(self, machine: Combined, command: bytes, outcome: Outcome) -> None:
         """Report a failure that no client learns of, and keep the timer unless it was rejected."""
         machine.count_failure()
         name = name_of_call(command)
@@ -673,7 +673,7 @@ class Executor[M: StateMachine]:
         version = request.version
         recorded = recorded_of(self.machine)
         machine: object = self.machine
-        if recorded is not None and isinstance(machine, Composite):  # it may have just been fitted
+        if recorded is not None and isinstance(machine, Combined):  # it may have just been fitted
             recorded.host = machine.record_host
         if recorded is not None and recorded.conversion is not None:
             # It may be from before the boundary. Now, only the record of a migration activates it.

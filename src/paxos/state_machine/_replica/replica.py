@@ -24,7 +24,7 @@ from paxos._history.running_rules import hosts_machines
 from paxos._removed_names import refuse_removed_names
 from paxos.errors import MisuseError
 from paxos.log.entries import NO_CONFIGURATIONS, Change, Commands, Configurations, Entry
-from paxos.state_machine._calls.composite import Composite, WithObjects, own_machine
+from paxos.state_machine._calls.combined import Combined, WithObjects, own_machine
 from paxos.state_machine._calls.journals import follow_log
 from paxos.state_machine._calls.markers import ACKNOWLEDGMENT
 from paxos.state_machine._calls.sessions import (
@@ -564,7 +564,7 @@ def executor_of[M: StateMachine](replica: Replica[M]) -> Executor[M]:
 
 
 def _skip_slot(machine: object) -> None:
-    if isinstance(machine, Composite):
+    if isinstance(machine, Combined):
         machine.objects.skip_slot()
 
 

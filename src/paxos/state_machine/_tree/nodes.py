@@ -29,8 +29,8 @@ MAX_DEPTH: Final = 24
 
 NIL: Final = b"\xc0"
 
-_RECORD_FIELDS: Final = 32
-_RECORD_FACTOR: Final = 16
+_COMPOSITE_FIELDS: Final = 32
+_COMPOSITE_FACTOR: Final = 16
 
 _MAP_HEADERS: Final = {**dict.fromkeys(range(0x80, 0x90), 1), 0xDE: 3, 0xDF: 5}
 """The size of a map's header, by its first byte."""
@@ -88,7 +88,7 @@ def entries_of(data: bytes) -> dict[bytes, bytes]:
 def split(data: bytes, limit: int, depth: int = 0) -> Node:
     """Cut each map and array that has more than `limit` bytes.
 
-    A map of a few leaves is probably a record. It may be larger, because a scan needs it whole.
+    A map of a few leaves is probably a composite. It may be larger, because a scan needs it whole.
     `depth` is the length of the node's path.
     """
     if len(data) <= limit or depth >= MAX_DEPTH:
@@ -102,7 +102,7 @@ def split(data: bytes, limit: int, depth: int = 0) -> Node:
         key: value if len(value) <= limit else split(value, limit, depth + 1)
         for key, value in entries_of(data).items()
     }
-    is_small = len(branch) < _RECORD_FIELDS and len(data) < _RECORD_FACTOR * limit
+    is_small = len(branch) < _COMPOSITE_FIELDS and len(data) < _COMPOSITE_FACTOR * limit
     return data if is_small and are_leaves(branch.values()) else branch
 
 

@@ -1,4 +1,4 @@
-"""Describes all classes with fields alike. These *composites* are what users call records.
+"""Describes all classes with fields alike. These *composites* are what the manual calls *records*.
 
 They are dataclasses, structs, attrs classes, Pydantic models, named tuples and typed dicts.
 """

@@ -14,7 +14,7 @@ SCALARS: Final = frozenset[type]({NoneType, bool, int, float, str, bytes})
 
 _COLLECTIONS: Final = (list, tuple, deque, set, bytearray)
 _DICTS: Final = (dict, FROZEN_DICT)
-_RECORD_MARKS: Final = ("__dataclass_fields__", "__attrs_attrs__", "__pydantic_fields_set__")
+_COMPOSITE_MARKS: Final = ("__dataclass_fields__", "__attrs_attrs__", "__pydantic_fields_set__")
 _PYDANTIC_PARTS: Final = ("__pydantic_fields_set__", "__pydantic_extra__", "__pydantic_private__")
 
 
@@ -26,7 +26,7 @@ class Contents:
     def __init__(self, value: Any) -> None:
         self.value = value
         self.keys: list[Any] = []
-        """The keys of a dict, or the names of a record's attributes."""
+        """The keys of a dict, or the names of a composite's attributes."""
 
         self.items: list[Any] = []
         kind = class_of(value)
@@ -73,17 +73,17 @@ class Contents:
         else:
             self._write_attributes(target)
 
-    def _write_attributes(self, record: Any) -> None:
-        for name in getattr(record, "__dict__", {}).keys() - set(self.keys):
-            del record.__dict__[name]
-        is_struct = issubclass(class_of(record), Struct)
+    def _write_attributes(self, composite: Any) -> None:
+        for name in getattr(composite, "__dict__", {}).keys() - set(self.keys):
+            del composite.__dict__[name]
+        is_struct = issubclass(class_of(composite), Struct)
         for name, item in zip(self.keys, self.items, strict=True):
-            if is_struct and name in record.__struct_fields__:
-                force_setattr(record, name, item)
-            elif is_struct or name in getattr(record, "__dict__", ()):
-                record.__dict__[name] = item
+            if is_struct and name in composite.__struct_fields__:
+                force_setattr(composite, name, item)
+            elif is_struct or name in getattr(composite, "__dict__", ()):
+                composite.__dict__[name] = item
             else:
-                object.__setattr__(record, name, item)
+                object.__setattr__(composite, name, item)
 
 
 def class_of(value: object) -> type:
@@ -92,18 +92,18 @@ def class_of(value: object) -> type:
 
 
 def is_mutable(value: object) -> bool:
-    """Whether a value is a record, or a container that can change."""
+    """Whether a value is a composite, or a container that can change."""
     kind = type(value)
     if issubclass(kind, dict | list | deque | set | bytearray | Struct):
         return True
-    return any(hasattr(kind, mark) for mark in _RECORD_MARKS)
+    return any(hasattr(kind, mark) for mark in _COMPOSITE_MARKS)
 
 
 def _attributes_of(value: Any) -> dict[str, Any]:
     kind: Any = class_of(value)
     if issubclass(kind, Struct):
         names = list(kind.__struct_fields__)
-    elif any(hasattr(kind, mark) for mark in _RECORD_MARKS):
+    elif any(hasattr(kind, mark) for mark in _COMPOSITE_MARKS):
         names = [*getattr(kind, "__dataclass_fields__", ())] if hasattr(kind, "__slots__") else []
         names += [field.name for field in getattr(kind, "__attrs_attrs__", ())]
         names += [name for name in _PYDANTIC_PARTS if getattr(value, name, None) is not None]

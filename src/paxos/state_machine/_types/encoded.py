@@ -7,11 +7,11 @@ from msgspec import Raw, ValidationError, inspect, msgpack
 
 from paxos.codec._decoders import msgpack_decoder
 
-Record: TypeAlias = (
+CompositeInfo: TypeAlias = (
     inspect.StructType | inspect.DataclassType | inspect.TypedDictType | inspect.NamedTupleType
 )
 Slot: TypeAlias = bytes | int
-"""Where a field is in an encoded record: its encoded name in a map, or its index in an array."""
+"""Where a field is in an encoded composite: its encoded name in a map, or its index in an array."""
 
 _MAP_16: Final = 0xDE
 _MAP_32: Final = 0xDF
@@ -85,34 +85,34 @@ def map_of(entries: Iterable[tuple[bytes, bytes]]) -> bytes:
 
 
 def slots_of(data: bytes) -> dict[Slot, bytes]:
-    """Return everything in an encoded record, including its tag and any unknown fields."""
+    """Return everything in an encoded composite, including its tag and any unknown fields."""
     if is_map(data):
         parts = iter(_keys_and_values(data))
         return dict(zip(parts, parts))  # noqa: B905 - `strict` is slow
     return dict(enumerate(items_of(data)))
 
 
-def record_of(slots: dict[Slot, bytes]) -> bytes:
-    """Return the encoded record with these slots, of which there must be at least one."""
+def from_slots(slots: dict[Slot, bytes]) -> bytes:
+    """Return the encoded composite with these slots, of which there must be at least one."""
     named = [(slot, data) for slot, data in slots.items() if isinstance(slot, bytes)]
     if named:
         return map_of(named)
     return array_of([slots[index] for index in range(len(slots))])
 
 
-def fields_by_slot(record: Record) -> dict[Slot, inspect.Field]:
-    """Return the fields of a record type by where they are encoded."""
-    if not _is_array_type(record):
-        return {msgpack.encode(field.encode_name): field for field in record.fields}
-    first = 0 if tag_slot(record) is None else 1
-    return dict(enumerate(record.fields, first))
+def fields_by_slot(composite: CompositeInfo) -> dict[Slot, inspect.Field]:
+    """Return the fields of a composite type by where they are encoded."""
+    if not _is_array_type(composite):
+        return {msgpack.encode(field.encode_name): field for field in composite.fields}
+    first = 0 if tag_slot(composite) is None else 1
+    return dict(enumerate(composite.fields, first))
 
 
-def tag_slot(record: inspect.Type) -> Slot | None:
+def tag_slot(composite: inspect.Type) -> Slot | None:
     """Return where the tag of a struct is encoded, or None if the type has no tag."""
-    if not isinstance(record, inspect.StructType) or record.tag_field is None:
+    if not isinstance(composite, inspect.StructType) or composite.tag_field is None:
         return None
-    return 0 if record.array_like else msgpack.encode(record.tag_field)
+    return 0 if composite.array_like else msgpack.encode(composite.tag_field)
 
 
 def type_of(data: bytes, declared: inspect.Type | None) -> inspect.Type | None:
@@ -131,7 +131,7 @@ def type_of(data: bytes, declared: inspect.Type | None) -> inspect.Type | None:
         return matches[0] if matches else None
     if _is_array_type(declared):
         return declared if is_array(data) else None
-    if isinstance(declared, Record | inspect.DictType):
+    if isinstance(declared, CompositeInfo | inspect.DictType):
         return declared if is_map(data) else None
     return None
 

@@ -15,7 +15,7 @@ from paxos.state_machine._types.builtin_types import FROZEN_DICT
 from paxos.state_machine._types.models import is_model_class, model_fields
 
 Fields: TypeAlias = dict[Any, Any]
-"""The items of a dict, or the fields of a record by name."""
+"""The items of a dict, or the fields of a composite by name."""
 
 _EXACT: Final = Context(prec=MAX_PREC, Emax=MAX_EMAX, Emin=MIN_EMIN)
 _CONTAINERS: Final[tuple[type, ...]] = (dict, FROZEN_DICT, list, tuple, set, frozenset, deque)
@@ -116,7 +116,7 @@ def public_attributes(value: object) -> Fields:
 
 
 def fields_of(value: Any) -> Fields | None:
-    """Return the items of a dict, or the fields of a record. None for other values."""
+    """Return the items of a dict, or the fields of a composite. None for other values."""
     read = _field_reader(value.__class__)
     return None if read is None else read(value)
 

@@ -144,4 +144,4 @@ def rewritten(
     is_sorted = composite.is_dict or composite.is_model or actual.in_model
     if is_sorted and target is Names.STORED:  # a key must keep its bytes through a rename
         slots = {slot: slots[slot] for slot in sorted(slots, key=name_of)}
-    return encoded.record_of(slots) if slots else encoded.map_of([])
+    return encoded.from_slots(slots) if slots else encoded.map_of([])

@@ -1,7 +1,7 @@
 """Checks that a value would be read back as it was written.
 
 Each part must come back with the same class and equal contents, or through one of the conversions
-that `docs/reference/types.md` lists. A record's own `==` is not trusted, because it may
+that `docs/reference/types.md` lists. A composite's own `==` is not trusted, because it may
 ignore fields, and so the two values are compared part by part. Messages name classes, but never
 contents, which could be secret.
 """
@@ -42,7 +42,7 @@ Pairs: TypeAlias = Iterable[tuple[Any, Any, Any]]
 """For each part of a container: the step to it, its given value, and its decoded value."""
 
 _PLAIN: Final = frozenset[type]({str, int, float, dict, list, tuple, set, frozenset})
-"""The most frequent classes that are neither records nor wrappers."""
+"""The most frequent classes that are neither composites nor wrappers."""
 
 _DICTS: Final[tuple[type, ...]] = (dict, FROZEN_DICT)
 _NUMBERS: Final[tuple[type, ...]] = (int, float, Decimal)
@@ -51,7 +51,7 @@ _STORED_AS_TEXT: Final = frozenset({UUID, Decimal, datetime, date, time, timedel
 _SEQUENCES: Final[tuple[type, ...]] = (list, tuple, deque)
 _COLLECTIONS: Final[tuple[type, ...]] = (*_SEQUENCES, set, frozenset)
 _ERASED_DTYPES: Final = frozenset("mMV")
-"""NumPy's durations, dates and records, which `tolist` can turn into integers and tuples."""
+"""NumPy's durations, dates and structs, which `tolist` can turn into integers and tuples."""
 
 _TYPE_REMEDY: Final = "Convert the value first, or declare its exact type"
 _CONTENT_REMEDY: Final = (
@@ -147,7 +147,7 @@ def check_round_trip(
 
 
 def _check(pending: list[Part], conversions: Conversions) -> None:
-    seen = set[tuple[int, int]]()  # a validator may link a record back to its parent
+    seen = set[tuple[int, int]]()  # a validator may link a composite back to its parent
     owners: dict[int, tuple[Part, Part]] = {}  # each model with opaque parts, and one of them
     for part in pending:  # grows during the loop
         if type(part.given) is not type(part.decoded):
@@ -292,17 +292,17 @@ def _check_serialized_alike(model: Part, opaque: Part) -> None:
 
 
 def _fields(part: Part, given: Fields, decoded: Fields) -> Pairs:
-    """Pair the fields of two records, or of a record and a dict. Decoding may add defaults."""
-    record: object = part.given
-    if isinstance(record, Struct) and part.decoded.__class__ is dict:
+    """Pair the fields of two composites, or of one and a dict. Decoding may add defaults."""
+    composite: object = part.given
+    if isinstance(composite, Struct) and part.decoded.__class__ is dict:
         # The dict has the encoded names, and lacks the defaults that the struct omits.
-        stored = msgpack.decode(models.encode_part(record))
-        renamed = _encoded_fields(record).items()
+        stored = msgpack.decode(models.encode_part(composite))
+        renamed = _encoded_fields(composite).items()
         given = stored | {name: value for name, value in renamed if name in stored}
-    elif isinstance(part.decoded, Struct) and issubclass(type(record), dict):
+    elif isinstance(part.decoded, Struct) and issubclass(type(composite), dict):
         decoded = decoded | _encoded_fields(part.decoded)
-    elif type(record) is type(part.decoded):
-        for name in _derived_fields(type(record)):
+    elif type(composite) is type(part.decoded):
+        for name in _derived_fields(type(composite)):
             given.pop(name, None)
     return [(name, value, decoded.get(name, UNSET)) for name, value in given.items()]
 
@@ -485,15 +485,15 @@ def _is_interchangeable(given: object, decoded: object) -> bool:
     """Whether two members of a union mean the same, like `Decimal(2)` and 2."""
     if isinstance(given, Enum) and type(decoded) in type(given).__mro__:
         return True  # as in `KnownModel | str`: a member of a `StrEnum` is that string
-    if _is_record_or_enum(given):
+    if _is_composite_or_enum(given):
         has_builtin_equality = isinstance(given, Enum) or issubclass(type(given), tuple)
-        if not has_builtin_equality or _is_record_or_enum(decoded):
+        if not has_builtin_equality or _is_composite_or_enum(decoded):
             return False
     return are_equal(given, decoded)
 
 
-def _is_record_or_enum(value: object) -> bool:
-    """Whether this is a record or an enum member, whose class is part of its meaning."""
+def _is_composite_or_enum(value: object) -> bool:
+    """Whether this is a composite or an enum member, whose class is part of its meaning."""
     if isinstance(value, Enum) or hasattr(type(value), "_fields"):
         return True
     if models.is_root_model(value) or issubclass(type(value), _DICTS):
@@ -502,8 +502,8 @@ def _is_record_or_enum(value: object) -> bool:
 
 
 def _is_other_type(given: object, decoded: object) -> bool:
-    """Whether one record or enum became another. Two definitions of a stored name are one type."""
-    are_named = _is_record_or_enum(given) and _is_record_or_enum(decoded)
+    """Whether a composite or enum became another. Two definitions of a stored name are one type."""
+    are_named = _is_composite_or_enum(given) and _is_composite_or_enum(decoded)
     are_roots = models.is_root_model(given) and models.is_root_model(decoded)
     if not are_named and not are_roots:
         return False
@@ -523,7 +523,7 @@ def _labels(value: object) -> object:
 
 def _restores_model(given: object, decoded: object) -> bool:
     """Whether `given` is a model that can be validated from the form its serializers gave it."""
-    if not models.is_model_class(type(given)) or _is_record_or_enum(decoded):
+    if not models.is_model_class(type(given)) or _is_composite_or_enum(decoded):
         return False
     try:
         restored = models.load_model(type(given), decoded)
@@ -539,7 +539,7 @@ def _is_custom_form(given: Any, decoded: object) -> bool:
     """Whether a model with its own serializers is read back without its class, as under `Any`."""
     if not models.is_model_class(given.__class__) or models.is_model_class(type(decoded)):
         return False
-    return not _is_record_or_enum(decoded) and models.has_serializers(given.__class__)
+    return not _is_composite_or_enum(decoded) and models.has_serializers(given.__class__)
 
 
 def _serialized_parts(part: Part) -> Pairs:
@@ -576,8 +576,8 @@ def _contents(value: Any) -> Fields:
 
 def _is_in_excluded_field(part: Part) -> bool:
     while part.parent is not None:
-        records = (part.parent.given, part.parent.decoded)
-        if any(models.excludes(record, part.step) for record in records):
+        composites = (part.parent.given, part.parent.decoded)
+        if any(models.excludes(composite, part.step) for composite in composites):
             return True
         part = part.parent
     return False

@@ -141,25 +141,25 @@ def check_classic_type(annotation: Any, where: str, *, strict: bool) -> None:
 def _check_recursively(
     info: inspect.Type, where: str, strict: bool, enclosing: tuple[type, ...]
 ) -> None:
-    """Raise `MisuseError` if a record type in this type could differ between nodes.
+    """Raise `MisuseError` if a composite type in this type could differ between nodes.
 
-    `where` starts the error message. `strict` also rejects record types that skip unknown fields.
-    `enclosing` has the record classes around this type, to detect recursion.
+    `where` starts the error message. `strict` also rejects composite types that skip unknown
+    fields. `enclosing` has the composite classes around this type, to detect recursion.
     """
-    record: type | None = getattr(info, "cls", None)
-    if strict and record is not None and _skips_fields(info):
+    composite: type | None = getattr(info, "cls", None)
+    if strict and composite is not None and _skips_fields(info):
         raise MisuseError(
-            f"{where}: make {record.__name__} a msgspec.Struct with forbid_unknown_fields=True, "
+            f"{where}: make {composite.__name__} a msgspec.Struct with forbid_unknown_fields=True, "
             "a dataclass or a NamedTuple. Other types ignore unknown fields, so nodes of two "
             "versions would decode a command differently"
         )
-    if record is not None:
-        if record in enclosing:
+    if composite is not None:
+        if composite in enclosing:
             raise MisuseError(
-                f"{where}: {record.__name__} is recursive, and nesting limits differ between "
+                f"{where}: {composite.__name__} is recursive, and nesting limits differ between "
                 "nodes: refer to other records by key"
             )
-        enclosing = (*enclosing, record)
+        enclosing = (*enclosing, composite)
     for child in children_of(info):
         _check_recursively(child, where, strict, enclosing)
 
@@ -182,7 +182,7 @@ def children_of(found: Any) -> Iterator[inspect.Type]:
 
 
 def types_in(found: inspect.Type) -> Iterator[inspect.Type]:
-    """Yield this type, and all types that are nested in it. A record may contain itself."""
+    """Yield this type, and all types that are nested in it. A composite may contain itself."""
     return _types_below(found, enclosing=())
 
 

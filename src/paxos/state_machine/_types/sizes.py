@@ -23,7 +23,7 @@ CONTAINERS: Final = _DICTS | frozenset[type]({deque, FROZEN_DICT, frozenset, lis
 _SIZED: Final = CONTAINERS | frozenset[type]({bytearray, bytes, str})
 
 _MARGIN: Final = 32 << 20
-"""Not all fields of a record are stored: it may omit its defaults."""
+"""Not all fields of a composite are stored: it may omit its defaults."""
 
 _MAX_DEPTH: Final = 100
 """A value may contain itself."""
@@ -81,9 +81,9 @@ def _room_after(batch: tuple[Any, ...], room: float, depth: int) -> float:
     if FROZEN_DICT in distinct:
         parts += [each.values() for each in batch if type(each) is FROZEN_DICT]
     for kind in filter(_fields_of, distinct):
-        records = list(compress(batch, map(is_, kinds, repeat(kind))))
-        room -= len(records)
-        parts += [map(getattr, records, repeat(it), repeat(None)) for it in _fields_of(kind)]
+        composites = list(compress(batch, map(is_, kinds, repeat(kind))))
+        room -= len(composites)
+        parts += [map(getattr, composites, repeat(it), repeat(None)) for it in _fields_of(kind)]
     for inner in batched(chain.from_iterable(parts), _BATCH, strict=False):
         room = _room_after(inner, room, depth + 1)
         if not 0 <= room < inf:
@@ -93,7 +93,7 @@ def _room_after(batch: tuple[Any, ...], room: float, depth: int) -> float:
 
 @lru_cache(maxsize=1024)
 def _fields_of(kind: Any) -> Sequence[str]:
-    """Return the fields of a record class. Its other attributes may refer to anything."""
+    """Return the fields of a composite class. Its other attributes may refer to anything."""
     if tuple in kind.__mro__:
         return getattr(kind, "_fields", ())
     return field_names(kind) or list(getattr(kind, "__pydantic_fields__", ()))

@@ -21,7 +21,7 @@ _MAP_HEADER_BYTES: Final = dict.fromkeys(range(0x80, 0x90), 1) | {0xDE: 3, 0xDF:
 """The size of a msgpack header, by its first byte."""
 
 _decode_array: Final = msgpack_decoder(list[Raw]).decode
-_decode_record: Final = msgpack_decoder(dict[str, Raw]).decode
+_decode_composite: Final = msgpack_decoder(dict[str, Raw]).decode
 
 
 def unknown_field_check(info: inspect.Type) -> Check | None:
@@ -89,9 +89,9 @@ def _check_struct(info: inspect.StructType, checks: list[Check | None], data: by
         tag = None if info.tag is None else array.pop(0)
         items = array
     elif not info.array_like and data[0] in _MAP_HEADER_BYTES:
-        record = _decode_record(data)
-        tag = None if info.tag_field is None else record.get(info.tag_field)
-        items = [record.get(field.encode_name) for field in info.fields]
+        composite = _decode_composite(data)
+        tag = None if info.tag_field is None else composite.get(info.tag_field)
+        items = [composite.get(field.encode_name) for field in info.fields]
     else:
         return
     if tag is None or decode(tag) == info.tag:
@@ -100,8 +100,8 @@ def _check_struct(info: inspect.StructType, checks: list[Check | None], data: by
 
 def _check_dataclass(checks: Mapping[str, Check | None], data: bytes) -> None:
     if data[0] in _MAP_HEADER_BYTES:
-        record = _decode_record(data)
-        for name in record:
+        composite = _decode_composite(data)
+        for name in composite:
             if name not in checks:
                 raise ValidationError(f"Object contains unknown field `{name}`")
-        _check_each(checks.values(), map(record.get, checks))
+        _check_each(checks.values(), map(composite.get, checks))

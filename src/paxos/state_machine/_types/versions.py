@@ -254,26 +254,26 @@ def _versions_in(annotation: Any) -> Iterator[int]:
     """Yield the `Since` versions of all fields inside a type, and reject misplaced markers."""
     for inner_type in get_args(annotation):
         yield from _versions_in(inner_type)
-    record = origin_of(annotation)
-    if not _is_struct(record):  # a dataclass, for example, may still contain structs
-        for name, inner_type in _hints_of(record).items():
+    composite = origin_of(annotation)
+    if not _is_struct(composite):  # a dataclass, for example, may still contain structs
+        for name, inner_type in _hints_of(composite).items():
             if since_in(inner_type) > 1:
-                raise MisuseError(f"{record.__name__}.{name}: only Struct fields can have Since")
+                raise MisuseError(f"{composite.__name__}.{name}: only Struct fields can have Since")
             yield from _versions_in(inner_type)
         return
-    fields = fields_of(record)
+    fields = fields_of(composite)
     for index, field in enumerate(fields):
         yield from _versions_in(field.type)
         since = since_in(field.type)
         if since == 1:  # the default for a field without a marker
             continue
-        where = f"{record.__name__}.{field.name}"
+        where = f"{composite.__name__}.{field.name}"
         if field.required:
             raise MisuseError(f"{where}: give it a default, to be used for older snapshots")
-        if record is not annotation:  # the annotation has type arguments, as in `Box[int]`
+        if composite is not annotation:  # the annotation has type arguments, as in `Box[int]`
             raise MisuseError(f"{where}: a field of a generic type cannot have Since")
         precedes_older_field = any(since_in(later.type) < since for later in fields[index:])
-        if record.__struct_config__.array_like and precedes_older_field:
+        if composite.__struct_config__.array_like and precedes_older_field:
             raise MisuseError(f"{where}: in an array_like struct, new fields must come last")
         yield since
 
@@ -297,9 +297,9 @@ def _lost_fields(whole: Any, kept: Any, version: int) -> Iterator[tuple[str, int
                 yield from _lost_fields(given, left, version)
 
 
-def _hints_of(record: Any) -> dict[str, Any]:
+def _hints_of(composite: Any) -> dict[str, Any]:
     try:
-        return get_type_hints(record, include_extras=True) if isinstance(record, type) else {}
+        return get_type_hints(composite, include_extras=True) if isinstance(composite, type) else {}
     except NameError:  # msgspec resolves these names itself
         return {}
 

@@ -7,8 +7,8 @@ from typing import Final
 from msgspec import msgpack
 
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.records import Source
 from paxos.objects._machine.state import SAFE_DEFAULTS
+from paxos.objects._machine.structs import Source
 from paxos.proof.sim.log.activity import Activity
 from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.log.clients import operation_of

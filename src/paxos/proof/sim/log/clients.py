@@ -16,8 +16,8 @@ from paxos._engine.client.operations import PendingOperation, Problem
 from paxos._wire.rpc import Answered, Ask, Submit
 from paxos.objects._leases.lease_client import priority_of
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.records import Retry
 from paxos.objects._machine.state import ONLY
+from paxos.objects._machine.structs import Retry
 from paxos.objects._node.combined import MARK
 from paxos.proof.histories.history import Event, Json
 from paxos.proof.sim.faults import Fault

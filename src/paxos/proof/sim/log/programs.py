@@ -20,7 +20,7 @@ from paxos.objects._leases.lease_client import LeaseClient
 from paxos.objects._leases.lease_requests import LockRequest
 from paxos.objects._leases.pending_call import RETRY_DELAY, PendingCall, Refusal
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.records import PLAIN, Retry, Terms
+from paxos.objects._machine.structs import PLAIN, Retry, Terms
 from paxos.objects._node.combined import MARK
 from paxos.proof.sim.clock import Clock
 from paxos.proof.sim.log.calls import Calls, ClientTransport

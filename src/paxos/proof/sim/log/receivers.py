@@ -9,7 +9,7 @@ from paxos.objects._leases.lease_client import LeaseClient
 from paxos.objects._leases.lease_requests import BatchRequest
 from paxos.objects._leases.pending_call import RETRY_DELAY, PendingCall
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.records import Retry, Source, Taken
+from paxos.objects._machine.structs import Retry, Source, Taken
 from paxos.proof.sim.log.activity import Activity, entries_of
 from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.log.clients import operation_of

@@ -3,7 +3,7 @@
 import math
 
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.records import READ, WRITE, semaphore_of
+from paxos.objects._machine.structs import READ, WRITE, semaphore_of
 from paxos.proof.sim.log.activity import Activity
 from paxos.proof.sim.log.programs import Program
 

@@ -7,7 +7,7 @@ from msgspec import msgpack
 
 from paxos.objects._machine.machine import Objects
 from paxos.objects._machine.queue_admin import checksum_of
-from paxos.objects._machine.records import Stored, Taken
+from paxos.objects._machine.structs import Stored, Taken
 from paxos.proof.sim.log.activity import Activity, entries_of
 from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.log.clients import DEAD, MAX_ATTEMPTS, RETRY, TASKS, operation_of

@@ -7,7 +7,7 @@ from msgspec import msgpack
 from paxos.objects._leases.lease_client import LeaseClient
 from paxos.objects._leases.pending_call import PendingCall
 from paxos.objects._machine.machine import Objects
-from paxos.objects._machine.records import RawChange, Watched
+from paxos.objects._machine.structs import RawChange, Watched
 from paxos.objects._waiting.reader import RETRY_DELAY, Entries, ObjectReader, Step
 from paxos.proof.sim.log.activity import Activity, entries_of
 from paxos.proof.sim.log.applied import AppliedCall

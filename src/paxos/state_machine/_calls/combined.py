@@ -52,7 +52,7 @@ class Usage(Struct, frozen=True):
 class WithObjects(Protocol):
     """The additional methods of machines that `paxos.objects.with_objects` creates.
 
-    Unlike `Composite`, this also matches their classes, and a user's wrapper.
+    Unlike `Combined`, this also matches their classes, and a user's wrapper.
     """
 
     @classmethod
@@ -63,7 +63,7 @@ class WithObjects(Protocol):
         """Skip the fencing tokens below this position. Idempotent."""
 
 
-class Composite:
+class Combined:
     """`MachineWithObjects` implements this. It is not an `ABC`, whose `isinstance` is slow."""
 
     own: TypedStateMachine
@@ -155,12 +155,12 @@ class Composite:
 
 def own_machine(machine: StateMachine) -> StateMachine:
     """Return the user's machine, even if the log has not activated it."""
-    return machine.own if isinstance(machine, Composite) else machine
+    return machine.own if isinstance(machine, Combined) else machine
 
 
 def components_of(machine: StateMachine) -> dict[str, StateMachine]:
     """Return the user's machine and the shared objects, if the log has activated them."""
-    if not isinstance(machine, Composite):
+    if not isinstance(machine, Combined):
         return {OWN: machine}
     components: dict[str, StateMachine] = {}
     if machine.has_own:

@@ -15,11 +15,11 @@ from paxos.runtime._data_dir.verdict import VerdictFile
 from paxos.state_machine._replica.replica import Replica
 
 
-def record_of(survivor: Survivor) -> FirstRun:
-    """Return the node's record, with its newest sample as the state to expect."""
+def first_run_of(survivor: Survivor) -> FirstRun:
+    """Return the node's first run, with its newest sample as the state to expect."""
     owner = FirstRunOwner(survivor.owner.incarnation, survivor.anchor.machine)
-    record = decode_first_run(read_results(survivor.directory), owner)
-    page = record.page
+    first_run = decode_first_run(read_results(survivor.directory), owner)
+    page = first_run.page
     page.difference = None  # it belongs to an earlier deploy
     samples = [sample for sample in (page.stop_state, page.state) if sample is not None]
     page.state = max(samples, key=lambda sample: sample.applied_below, default=None)
@@ -27,15 +27,15 @@ def record_of(survivor: Survivor) -> FirstRun:
     for sample in samples:
         if page.state is not None and sample.applied_below == page.state.applied_below:
             page.state.checksums.update(sample.checksums)
-    return record
+    return first_run
 
 
 def check_replay(replica: Replica[Any], survivor: Survivor) -> ReplayCheck:
-    """Compare all that a new replica will apply with the node's record."""
+    """Compare all that a new replica will apply with the node's first run."""
     logged = range(survivor.start, survivor.end)
-    record = record_of(survivor)
+    first_run = first_run_of(survivor)
     check = ReplayCheck(
-        replica, record, logged, accepts_loss=True, accepts_changes=True, max_state_bytes=inf
+        replica, first_run, logged, accepts_loss=True, accepts_changes=True, max_state_bytes=inf
     )
     Observer(replica, check, epoch=0, clock=stopped_clock)  # attaches itself to the replica
     return check

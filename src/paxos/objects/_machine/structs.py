@@ -1,4 +1,4 @@
-"""The records in the replicated state of objects. `Since` marks the version that added a field."""
+"""The structs in the replicated state of objects. `Since` marks the version that added a field."""
 
 from typing import Annotated, NamedTuple  # no future annotations: they slow the import
 

@@ -1,4 +1,4 @@
-"""The shape of a record, and how it keeps the fields that only other releases know."""
+"""The shape of a composite, and how it keeps the fields that only other releases know."""
 
 from collections.abc import Callable, Iterator, Mapping
 from contextvars import ContextVar
@@ -25,7 +25,7 @@ from paxos.state_machine._types.composites import Composite, Declared, cached_pr
 from paxos.state_machine._types.models import without_parameters
 
 type Step = bytes | int
-"""The encoded name of a field, or its index if the record is stored as an array."""
+"""The encoded name of a field, or its index if the composite is stored as an array."""
 
 
 class Field(NamedTuple):
@@ -36,7 +36,7 @@ class Field(NamedTuple):
     shape: Shape
     declared: Declared
     default: bytes | None
-    """What a stored record means by lacking the field, if the schema says."""
+    """What a stored composite means by lacking the field, if the schema says."""
 
 
 class Unknown(NamedTuple):
@@ -49,16 +49,16 @@ class Unknown(NamedTuple):
 
 
 class Decoded(NamedTuple):
-    """The stored form of a record that the running command has decoded."""
+    """The stored form of a composite that the running command has decoded."""
 
-    record: Any
+    composite: Any
     shape: CompositeShape
     node: Node
     unknown: dict[Step, Node]
 
 
 ORIGINS: Final = ContextVar[dict[int, Decoded] | None]("origins", default=None)
-"""By the ID of each record that holds more than its fields. Only a command needs them."""
+"""By the ID of each composite that holds more than its fields. Only a command needs them."""
 
 
 class CompositeShape(Shape):
@@ -67,7 +67,7 @@ class CompositeShape(Shape):
     A named tuple or an `array_like` struct is an array instead, in the order of the schema.
     """
 
-    has_records = True
+    has_composites = True
 
     def __init__(self, place: str, annotation: Any, description: Composite) -> None:
         super().__init__(place, annotation, dict if description.is_dict else description.cls)
@@ -132,11 +132,11 @@ class CompositeShape(Shape):
             self.has_extras or model.__pydantic_post_init__ or model.__pydantic_root_model__
         )
 
-    def are_ordinary(self, records: list[Any]) -> bool:
+    def are_ordinary(self, composites: list[Any]) -> bool:
         """Whether all of these have this very class, and no attribute that it does not declare."""
-        if not {self.kind}.issuperset(map(type, records)):
+        if not {self.kind}.issuperset(map(type, composites)):
             return False
-        return not self._has_dict or self._attributes >= set[str]().union(*map(vars, records))
+        return not self._has_dict or self._attributes >= set[str]().union(*map(vars, composites))
 
     def may_be(self, node: Node) -> bool:
         if isinstance(node, bytes) or isinstance(node, list) != self.description.is_positional:
@@ -144,32 +144,32 @@ class CompositeShape(Shape):
         entries = entries_in(node)
         return all(entries.get(step) == tag for step, tag in self._tag.items())
 
-    def values_of(self, record: Any) -> Iterator[tuple[Field, Any]]:
+    def values_of(self, composite: Any) -> Iterator[tuple[Field, Any]]:
         """Yield each field with its value, which is UNSET if it is absent."""
         for field in self.fields:
-            yield field, self._get(record, field.name)
+            yield field, self._get(composite, field.name)
 
     def _encode(self, value: Any) -> bytes:
-        record = self._as_record(value)
+        composite = self._as_composite(value)
         entries: dict[Any, bytes] = dict(self._tag)
         fields = self.fields
         if self.kind is dict:
-            order = list(record)
+            order = list(composite)
             fields = sorted(fields, key=lambda each: (*order, each.name).index(each.name))
         for field in fields:
-            item = self._get(record, field.name)
+            item = self._get(composite, field.name)
             if item is not UNSET:
                 entries[field.step] = field.shape.encode(item)
         if self.has_extras:
-            for name, item in record.__pydantic_extra__.items():
+            for name, item in composite.__pydantic_extra__.items():
                 entries[encode(name)] = encode(item)
-        origin = (ORIGINS.get() or {}).get(id(record)) if self.unknown else None
+        origin = (ORIGINS.get() or {}).get(id(composite)) if self.unknown else None
         if origin is not None:
             entries.update(self._carried(origin))
         return self._row_of(entries) if self.description.is_positional else map_of(entries)
 
     def _carried(self, origin: Decoded) -> Iterator[tuple[Step, bytes]]:
-        """Match unknown fields by name, because the record may come from another place."""
+        """Match unknown fields by name, because the composite may come from another place."""
         steps = {field.name: step for step, field in self.unknown.items()}
         for step, node in origin.unknown.items():
             name = origin.shape.unknown[step].name
@@ -195,7 +195,7 @@ class CompositeShape(Shape):
         return self.open(node, lambda shape, leaf, _: shape.decode(leaf))
 
     def open(self, node: Node, read: Callable[[Shape, Any, Step], Any]) -> Any:
-        """Build a record from a branch. `read` returns the value of a stored field."""
+        """Build a composite from a branch. `read` returns the value of a stored field."""
         entries = entries_in(node)
         if self._tag and not self.may_be(node):
             raise ValidationError(f"{self.place} is not a {self.kind.__name__}")
@@ -208,14 +208,14 @@ class CompositeShape(Shape):
         if self.kind is dict:
             names = {field.step: field.name for field in self.fields}
             values = {names[step]: None for step in entries if step in names} | values
-        record = self.description.build(values)
+        composite = self.description.build(values)
         if self.has_extras:
-            self._add_extras(record, entries)
+            self._add_extras(composite, entries)
         origins = ORIGINS.get() if self.keeps_origin else None
         if origins is not None:
             unknown = {step: entries[step] for step in self.unknown if step in entries}
-            origins[id(record)] = Decoded(record, self, node, unknown)
-        return record
+            origins[id(composite)] = Decoded(composite, self, node, unknown)
+        return composite
 
     def _default_of(self, field: Field) -> Any:
         if field.default is not None:
@@ -232,7 +232,7 @@ class CompositeShape(Shape):
             if key not in declared:
                 model.__pydantic_extra__[msgpack.decode(key)] = msgpack.decode(join(node))
 
-    def _as_record(self, value: Any) -> Any:
+    def _as_composite(self, value: Any) -> Any:
         """Accept a plain tuple for a named one, which it equals."""
         if value.__class__ is tuple and tuple in self.kind.__mro__:
             return self.kind(*value)
@@ -269,61 +269,63 @@ class CompositeShape(Shape):
             for name, shape in shapes.items()
         ]
 
-    def _check_not_reset(self, record: Any) -> None:
-        origin = (ORIGINS.get() or {}).get(id(record))
+    def _check_not_reset(self, composite: Any) -> None:
+        origin = (ORIGINS.get() or {}).get(id(composite))
         if origin is None or self._post_init is None:
             return
 
         def was_changed(name: str) -> bool:
             as_read = origin.shape.decode(join(origin.node))
-            return not _is_same(getattr(as_read, name), getattr(record, name))
+            return not _is_same(getattr(as_read, name), getattr(composite, name))
 
-        check_not_overwritten(record, self._post_init, self._resettable, was_changed)
+        check_not_overwritten(composite, self._post_init, self._resettable, was_changed)
 
     def _check_class(self, value: Any) -> Any:
-        record = self._as_record(value)
+        composite = self._as_composite(value)
         # `Page` and `Page[int]` are different classes in Pydantic.
-        if without_parameters(record.__class__) is not without_parameters(self.kind):
+        if without_parameters(composite.__class__) is not without_parameters(self.kind):
             raise self.misfit(value, f"it would be read back as a {self.kind.__name__}")
-        return record
+        return composite
 
-    def _check_attributes(self, record: Any) -> None:
+    def _check_attributes(self, composite: Any) -> None:
         """Allow an attribute that is not a field only if each read derives it from the fields."""
-        fresh = self._others_of(self.decode(self.encode(record)))
-        for name, value in self._others_of(record).items():
-            if name in fresh and (_is_same(value, fresh[name]) or self._is_as_read(record, name)):
+        fresh = self._others_of(self.decode(self.encode(composite)))
+        for name, value in self._others_of(composite).items():
+            if name in fresh and (
+                _is_same(value, fresh[name]) or self._is_as_read(composite, name)
+            ):
                 continue
             raise MisuseError(
                 f"{self.kind.__name__}.{name} is not a field, so its value would be lost: "
                 "declare it as a field, or compute it in a property"
             )
 
-    def _is_as_read(self, record: Any, name: str) -> bool:
+    def _is_as_read(self, composite: Any, name: str) -> bool:
         if not (self._has_private or self._derives_attributes):  # no method assigns it as usual
             return True
-        origin = (ORIGINS.get() or {}).get(id(record))
+        origin = (ORIGINS.get() or {}).get(id(composite))
         if origin is None:
             return False
         as_read = self._others_of(origin.shape.decode(join(origin.node)))
-        return _is_same(self._others_of(record)[name], as_read.get(name, UNSET))
+        return _is_same(self._others_of(composite)[name], as_read.get(name, UNSET))
 
-    def _others_of(self, record: Any) -> dict[str, Any]:
+    def _others_of(self, composite: Any) -> dict[str, Any]:
         others = {
-            name: item for name, item in record.__dict__.items() if name not in self._attributes
+            name: item for name, item in composite.__dict__.items() if name not in self._attributes
         }
         if self._has_private:
-            others.update(record.__pydantic_private__ or {})
+            others.update(composite.__pydantic_private__ or {})
         return others
 
 
 def entries_in(node: Any) -> Mapping[Any, Node]:
-    """Return the children of a record's branch, by step."""
+    """Return the children of a composite's branch, by step."""
     entries: Mapping[Any, Node] = dict(enumerate[Node](node)) if node.__class__ is list else node
     return entries
 
 
 def check_unknown_fields(origins: dict[int, Decoded], seen: Seen) -> None:
-    """Fail if a command has dropped a record with unknown fields, and made a new one like it.
+    """Fail if a command has dropped a composite with unknown fields, and made a new one like it.
 
     A copy that `dataclasses.replace` has made looks just like that, so neither guess is safe.
     """
@@ -350,8 +352,8 @@ def _model_post_init(description: Composite) -> Callable[[Any], object] | None:
     return model_post_init if has_one else None
 
 
-def _item(record: Any, name: str) -> Any:
-    return record.get(name, UNSET)
+def _item(composite: Any, name: str) -> Any:
+    return composite.get(name, UNSET)
 
 
 def _is_same(one: object, other: object) -> bool:
