@@ -276,7 +276,7 @@ def trims_before_rows_are_synced():
     return patch.object(Writer, "sync", Writer.commit)
 
 
-@mutant("once sqlite", "was confirmed as")
+@mutant("once sqlite", "writes other values")
 def draws_own_random_numbers():
     def inputs(statement):
         return RecordedInputs(replace(statement, seed=statement.seed[::-1]))
@@ -286,10 +286,15 @@ def draws_own_random_numbers():
 
 @mutant("once sqlite edit_database", "goes on after")
 def goes_on_after_mismatch():
-    return _without(_replay, "_raise_mismatch")
+    real_run_changes = _replay.run_changes
+
+    def run_changes(guard, changes, _on_difference):
+        real_run_changes(guard, changes, lambda _error: None)
+
+    return patch.object(_replay, "run_changes", run_changes)
 
 
-@mutant("once sqlite large_state edit_database", "wrong replica serves")
+@mutant("once sqlite large_state edit_database", "wrong replica serves|no remedy")
 def serves_after_mismatch():
     real_set = Trust.set
 

@@ -280,7 +280,7 @@ class BaseView(Operand):
         unread = list(
             filterfalse(self._live.__contains__, filterfalse(scanned.__contains__, steps))
         )
-        nodes = list(map(self._node.__getitem__, unread))
+        nodes = list[Any](map(self._node.__getitem__, unread))
         values = self._unread_values(unread, nodes, position) if unread else []
         if len(unread) == len(steps):
             return values

@@ -49,7 +49,7 @@ def _is_small(value: object) -> bool:
     """Whether a value has a few short parts. For these, a plain loop is many times faster."""
     parts: list[Any] = [value]
     for part in parts:  # grows during the loop
-        kind: Any = type(part)
+        kind: Any = type(part)  # pyright: ignore[reportUnknownVariableType] - any class
         if kind in _FIXED or (kind in SCALARS and len(part) < _SHORT):
             continue
         if kind in _SIZED and len(part) >= _FEW:
