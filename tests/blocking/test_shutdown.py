@@ -85,7 +85,7 @@ def test_a_thread_that_fails_at_startup_raises_in_the_caller() -> None:
 
 
 def test_an_interrupt_in_an_unawaited_call_does_not_hold_back_the_next(monkeypatch) -> None:
-    def interrupted(_callback) -> None:
+    def interrupted() -> None:
         monkeypatch.undo()
         raise KeyboardInterrupt
 
@@ -96,7 +96,7 @@ def test_an_interrupt_in_an_unawaited_call_does_not_hold_back_the_next(monkeypat
     thread = LoopThread()
     thread.start()
     try:
-        monkeypatch.setattr(thread, "_post", interrupted)
+        monkeypatch.setattr(thread, "_wake", interrupted)
         with pytest.raises(KeyboardInterrupt):
             thread.soon(asyncio.sleep(0))
         thread.soon(release())

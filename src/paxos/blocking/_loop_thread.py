@@ -75,8 +75,8 @@ class LoopThread:
         self.kept: list[object] = []
         """Objects that a forked child must not free. The dead thread's frames keep them alive."""
 
-        self._queued = deque[tuple[Context, ThreadCall[Any]]]()
-        """The calls that share a wake-up of the loop, which has yet to begin them."""
+        self._queued = deque[tuple[Context, Callable[[], object]]]()
+        """The callbacks that the loop has yet to run. One queue keeps them in order."""
 
         self._resuming = Resuming()
 
@@ -173,54 +173,52 @@ class LoopThread:
         try:
             is_posted = not (self._is_ending or self.is_forked) and self._post_unawaited(call)
         except BaseException:
-            self._post(self._begin_queued)  # later calls may rely on the wake-up of this one
+            self._wake()  # later calls may rely on the wake-up of this one
             raise
         if not is_posted:
             self._end(call, FORKED if self.is_forked else CLOSED)
 
     def _post_unawaited(self, call: ThreadCall[Any]) -> bool:
         """Each wake-up hands the GIL to the loop, so the calls behind the first share its own."""
-        entry = copy_context(), call
+        entry = copy_context(), partial(self._begin, call)
         self._queued.append(entry)
         try:
             is_first = self._queued[0] is entry
         except IndexError:  # the loop has taken it
             return True
-        return not is_first or self._post(self._begin_queued)
-
-    def _begin_queued(self) -> None:
-        while self._queued:
-            context, call = self._queued.popleft()
-            context.run(self._begin, call)
+        return not is_first or self._wake()
 
     def _submit(self, call: ThreadCall[Any]) -> None:
         self._calls[call] = None  # first, so that an exiting thread finds it
-        is_posted = not self._is_ending and self._post_awaited(call)
+        is_posted = not self._is_ending and self._post(partial(self._begin, call))
         if not is_posted:
             self._end(call, FORKED if self.is_forked else CLOSED)
 
-    def _post_awaited(self, call: ThreadCall[Any]) -> bool:
-        if not self._resuming.is_awaited() or self.is_forked:
-            return self._post(partial(self._begin, call))
-        self._queued.append((copy_context(), call))
-        # Ask again, because the loop may have emptied the queue just before.
-        return self._resuming.is_awaited() or self._post(self._begin_queued)
-
-    def _begin_after_callers(self) -> None:
-        self._resuming.wait()
-        self._begin_queued()
-
     def _post(self, callback: Callable[[], object]) -> bool:
         """Schedule a callback in the loop, in order. Return False if there is no loop."""
+        self._queued.append((copy_context(), callback))
+        return self._wake()
+
+    def _wake(self) -> bool:
+        """Make the loop run the queued callbacks. Return False if there is no loop."""
         if self._loop is None or self.is_forked:
             return False
+        if self._resuming.is_awaited():
+            return True
         try:
-            if self._queued:  # first, to keep the order
-                self._loop.call_soon_threadsafe(self._begin_queued)
-            self._loop.call_soon_threadsafe(callback)
+            self._loop.call_soon_threadsafe(self._run_queued)
         except RuntimeError:  # the loop is closed
             return False
         return True
+
+    def _run_queued(self) -> None:
+        while self._queued:
+            context, callback = self._queued.popleft()
+            context.run(callback)
+
+    def _run_after_callers(self) -> None:
+        self._resuming.wait()
+        self._run_queued()
 
     def _begin(self, call: ThreadCall[Any]) -> None:
         if self._is_ending or (call.gate is not None and call.gate.is_closing):
@@ -237,7 +235,7 @@ class LoopThread:
             except Exception as error:  # noqa: BLE001 - the caller raises it
                 call.error = error
             if call.blocks_caller and self._resuming.add(call):
-                asyncio.get_running_loop().call_soon(self._begin_after_callers)
+                asyncio.get_running_loop().call_soon(self._run_after_callers)
             self._end(call)
             # `task` is bound below, before this runs. Without a callback to run, the loop can
             # sleep at once, which frees the GIL for the caller.

@@ -6,6 +6,7 @@ those callers have run again. It could hardly run meanwhile, because they need t
 """
 
 import _thread
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
@@ -21,6 +22,7 @@ class Resuming:
     def __init__(self) -> None:
         """Start without any."""
         self._calls: set[object] = set()
+        self._allocate_lock: Callable[[], _thread.LockType] = unpatched("allocate_lock")
         self._all_resumed: _thread.LockType | None = None
 
     def is_awaited(self) -> bool:
@@ -32,7 +34,7 @@ class Resuming:
         self._calls.add(call)
         if len(self._calls) < 2 or self._all_resumed is not None:
             return False
-        lock: _thread.LockType = unpatched("allocate_lock")()
+        lock = self._allocate_lock()
         lock.acquire()
         self._all_resumed = lock
         return True
