@@ -94,6 +94,7 @@ def test_a_damaged_chunk_raises_only_malformed_error():
     [
         (SET, (A, 9), b"0"),
         (SET, (A, 0), 5),
+        (SET, {A: 0}, b"0"),
         (DELETE, (b"b",)),
         (SPLICE, (A,), 0, 0, [1]),
         (9, ()),
@@ -103,6 +104,12 @@ def test_a_damaged_chunk_raises_only_malformed_error():
 def test_a_change_that_does_not_fit_raises_malformed_error(change):
     with pytest.raises(MalformedError):
         tree_of([1, 2], 0).apply(msgpack.encode([change]))
+
+
+def test_a_change_that_sets_a_child_ignores_further_items():
+    tree = Tree()
+    tree.apply(msgpack.encode([(SET, (A,), b"0", "further")]))
+    assert tree.root == {A: b"0"}
 
 
 def test_a_released_share_costs_no_copy():

@@ -78,28 +78,22 @@ class Tree:
         try:
             decoded: list[Change] = _decode(changes)
             for index, change in enumerate(decoded):
-                if change[0] != SET:
-                    self._rearrange(change)
-                    continue
-                _, (*parent, step), node = change
-                if type(node) is not bytes and not is_node(node):
-                    raise TypeError("invalid node")
-                branch = self._writable(parent)
-                if replaced is not None and (type(step) is int or step in branch):
-                    _keep_container(replaced, index, branch[step])
-                branch[step] = node
+                path = change[1]
+                if change[0] == SET and (type(change[2]) is bytes or is_node(change[2])):
+                    branch = self._writable(path[:-1])
+                    step = path[-1]
+                    if replaced is not None and (type(step) is int or step in branch):
+                        _keep_container(replaced, index, branch[step])
+                    branch[step] = change[2]
+                elif change[0] == DELETE:
+                    del self._writable(path[:-1])[path[-1]]
+                elif change[0] == MOVE_FIRST:
+                    self._move_first(path[:-1], path[-1])
+                else:
+                    self._splice(*change)
         except (*UNREADABLE, LookupError, TypeError, AttributeError) as error:
             raise MalformedError(f"a change does not fit the state: {error!r}") from error
         return decoded
-
-    def _rearrange(self, change: Change) -> None:
-        path = change[1]
-        if change[0] == DELETE:
-            del self._writable(path[:-1])[path[-1]]
-        elif change[0] == MOVE_FIRST:
-            self._move_first(path[:-1], path[-1])
-        else:
-            self._splice(*change)
 
     def _move_first(self, path: Sequence[Any], key: bytes) -> None:
         """Only such a map becomes an `OrderedDict`, which needs more memory."""
