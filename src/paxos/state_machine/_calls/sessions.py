@@ -18,7 +18,7 @@ from contextlib import suppress
 from enum import Enum
 from itertools import islice, repeat
 from math import inf
-from operator import attrgetter, gt, itemgetter
+from operator import gt, itemgetter
 from typing import Annotated, Final, NamedTuple, TypeAlias
 
 import msgspec
@@ -396,13 +396,6 @@ class Outcome(Struct, frozen=True, array_like=True, gc=False):
         if self.verdict is Verdict.TOO_LARGE:
             reason = _with_real_limit(reason)
         raise error(reason or self.verdict.name.lower().replace("_", " "))
-
-
-_answer_of: Final = attrgetter("answer")
-
-
-def _cached_size(outcomes: list[Outcome]) -> int:
-    return sum(map(len, map(_answer_of, outcomes))) + ANSWER_OVERHEAD * len(outcomes)
 
 
 def _with_real_limit(reason: str) -> str:
@@ -801,10 +794,13 @@ class Sessions:
             acknowledged = range(session.first, below)
         else:
             acknowledged = [sequence for sequence in answers if sequence < below]
-        dropped = [*map(answers.pop, filter(answers.__contains__, acknowledged))]
+        freed_bytes = 0
+        for sequence in acknowledged:
+            if sequence in answers:
+                freed_bytes += len(answers.pop(sequence).answer) + ANSWER_OVERHEAD
         if self._detailed and session.id in self._detailed:
             self._forget_details(session.id, acknowledged)
-        return _cached_size(dropped)
+        return freed_bytes
 
     def _forget_details(self, id: SessionID, acknowledged: Iterable[int]) -> None:
         detailed = self._detailed[id]
