@@ -23,12 +23,11 @@ Besides the errors that a method lists, any call on an object can raise these:
 - `DecodeError`, a `MisuseError`: a stored value was written with another definition of its type.
 """
 
-# A client needs no node, and the simulator no network code.
 from paxos.objects._leases.lock_handle import HeldLock, LockLostError, UnavailableError
 from paxos.objects._machine.structs import Claim, LockInfo, ObjectInfo, QueueStats
 lazy from paxos.errors import FaultError, MisuseError, PaxosError
 
-# The simulator needs no network code.
+# A client needs no node, and the simulator no network code.
 lazy from paxos.objects._client.cluster import ObjectCluster, Transaction, connect, join
 lazy from paxos.objects._containers.changed import Changed
 lazy from paxos.objects._containers.counters import Counter

@@ -16,7 +16,7 @@ from paxos.state_machine._replica.replica import Replica
 
 
 def first_run_of(survivor: Survivor) -> FirstRun:
-    """Return the node's first run, with its newest sample as the state to expect."""
+    """Return the results of the node's first run, with its newest sample as the state to expect."""
     owner = FirstRunOwner(survivor.owner.incarnation, survivor.anchor.machine)
     first_run = decode_first_run(read_results(survivor.directory), owner)
     page = first_run.page

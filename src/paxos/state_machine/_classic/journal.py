@@ -19,7 +19,7 @@ Step: TypeAlias = tuple[Callable[..., object], *tuple[Any, ...]]
 """A deferred call: a function, the object that it changes or checks, and more arguments."""
 
 SavedComposite: TypeAlias = tuple[Any, Any, Sequence[Any], State | None]
-"""A composite's `TrackedStruct`, the value, and its fields and `__dict__` before the command."""
+"""A `TrackedStruct`, its composite, and the fields and `__dict__` from before the command."""
 
 View: TypeAlias = dict[int, tuple[Any, Any]]
 """A snapshot's view of the state. It maps the ID of each object that commands have accessed since

@@ -78,7 +78,7 @@ class Tracker(Bookkeeping):
         """Whether commands have run without undo, and so without updating `_settled`."""
 
         self._failed: list[SavedComposite] = []
-        """Those that the last command accessed, if it failed. Its generators may still run."""
+        """What the last command accessed, if it failed. Its generators may still run."""
 
     def track(self, attributes: Mapping[str, ClassicShape]) -> None:
         """Track the changes of these attributes, whose values must come from their shapes."""
@@ -248,8 +248,7 @@ class Tracker(Bookkeeping):
     def _settle_values(self, state: State) -> None:
         """Check and copy the command's new values, and then the composites that it accessed.
 
-        Each check can add more values and composites to the journal, so this loops until none is
-        left.
+        Each check can add more of both to the journal, so this loops until none is left.
         """
         journal = self.journal
         composite_checks: list[Step] = []
@@ -262,7 +261,7 @@ class Tracker(Bookkeeping):
                 batch = journal.unsettled
                 journal.unsettled = []
             elif composite_checks:
-                batch = [composite_checks.pop()]  # inner ones first: outer ones depend on them
+                batch = [composite_checks.pop()]  # inner ones first: outer ones may need them
             else:
                 return
             for check, value, *arguments in batch:

@@ -51,7 +51,7 @@ _STORED_AS_TEXT: Final = frozenset({UUID, Decimal, datetime, date, time, timedel
 _SEQUENCES: Final[tuple[type, ...]] = (list, tuple, deque)
 _COLLECTIONS: Final[tuple[type, ...]] = (*_SEQUENCES, set, frozenset)
 _ERASED_DTYPES: Final = frozenset("mMV")
-"""NumPy's durations, dates and structs, which `tolist` can turn into integers and tuples."""
+"""NumPy's durations, dates and structured values, which `tolist` can turn into ints and tuples."""
 
 _TYPE_REMEDY: Final = "Convert the value first, or declare its exact type"
 _CONTENT_REMEDY: Final = (
