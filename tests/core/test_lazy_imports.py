@@ -14,7 +14,6 @@ from paxos.objects._leases.lease_driver import CHECKED_EARLIER
 from paxos.objects._machine.machine import Objects
 
 LAZY_PACKAGES = [
-    "blocking",
     "codec",
     "durable",
     "log",
@@ -49,8 +48,12 @@ def test_a_client_does_not_load_the_server():
     assert SERVER_MODULES.isdisjoint(loaded)
 
 
-def test_the_blocking_package_loads_no_client_until_it_is_used():
-    assert "asyncio" not in printed_by("import sys, paxos.blocking; print(*sys.modules)")
+def test_an_exit_handler_can_be_the_first_to_use_the_blocking_package():
+    program = """
+import atexit, threading, paxos.blocking
+atexit.register(lambda: print(paxos.blocking.connect))
+"""
+    assert "connect" in printed_by(program)
 
 
 @pytest.mark.long

@@ -10,8 +10,8 @@ Any number of threads or greenlets can share a cluster. An event loop on a backg
 their calls. A child process reconnects on its first call, as a client with its own session.
 """
 
-# `connect` and `join` load the whole client, so a program that never uses them starts quickly.
-lazy from paxos.blocking._cluster import (
+# These are not lazy. A first use may come at exit, during a fork, or after an upgrade on disk.
+from paxos.blocking._cluster import (
     Election,
     ObjectCluster,
     ReadWriteLock,
@@ -19,11 +19,11 @@ lazy from paxos.blocking._cluster import (
     connect,
     join,
 )
-lazy from paxos.blocking._containers import Counter, Dict, Queue, Set
-lazy from paxos.blocking._handles import AcquiredLock, ReceivedJob
-lazy from paxos.blocking._loop_thread import ClosedError
-lazy from paxos.blocking._portal import ThreadBlock
-lazy from paxos.objects import (
+from paxos.blocking._containers import Counter, Dict, Queue, Set
+from paxos.blocking._handles import AcquiredLock, ReceivedJob
+from paxos.blocking._loop_thread import ClosedError
+from paxos.blocking._portal import ThreadBlock
+from paxos.objects import (
     AccessDeniedError,
     AddressTakenError,
     Changed,
