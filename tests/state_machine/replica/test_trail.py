@@ -43,7 +43,7 @@ from paxos.state_machine._once.records import (
     RecordStep,
     encode_record,
 )
-from paxos.state_machine._once.trail import BlockReader, SealedBlock, Trail
+from paxos.state_machine._once.trail import BlockReader, SealedBlock, Trail, _search_in_order
 from paxos.state_machine._operator.outline import outline_of
 from paxos.state_machine._replica.replica import Replica, executor_of, seal_trail
 from paxos.state_machine._tree.changes import SET
@@ -192,6 +192,37 @@ def test_the_values_of_a_bulk_write_are_not_copied():
     node.apply(put_many({f"k{n}": "v" * 500 + str(n) for n in range(100)}))
     seal_trail(node.replica)
     assert len(node.blocks[0].data) < 3000
+
+
+class SearchedCall(bytes):
+    """Counts the bytes that `find` passes."""
+
+    searched = 0
+
+    def find(self, text, start=0, end=None):
+        found = super().find(text, start, end)
+        self.searched += len(self[start : end if found < 0 else found])
+        return found
+
+
+LONG_VALUES = [b"<%d>" % n + bytes(5000) for n in range(300)]
+
+
+@pytest.mark.parametrize(
+    "texts",
+    [LONG_VALUES[::-1], LONG_VALUES[-1:] * 300, [b"absent" * 1000] * 300],
+    ids=["reversed", "repeated", "absent"],
+)
+def test_the_search_for_long_values_is_linear(texts):
+    call = SearchedCall(b"".join(LONG_VALUES))
+    list(_search_in_order(texts, [call] * len(texts)))
+    assert call.searched < 40 * len(call)
+
+
+def test_long_values_are_found_however_far_apart_they_are():
+    call = (b"gap" * 5000).join(LONG_VALUES)
+    starts = _search_in_order(LONG_VALUES, [call] * len(LONG_VALUES))
+    assert all(map(call.startswith, LONG_VALUES, starts))
 
 
 def test_a_snapshot_has_the_time_and_the_callers_of_open_sessions():

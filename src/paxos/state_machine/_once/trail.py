@@ -248,15 +248,19 @@ def _search_anywhere(texts: list[bytes], calls: list[bytes]) -> Iterator[int]:
 def _search_in_order(texts: list[bytes], calls: list[bytes]) -> Iterator[int]:
     """Like `_search_anywhere`, but expect each text shortly after the previous one."""
     previous_call = None
-    position = 0
+    position = misses = 0
     for text, call in zip(texts, calls, strict=True):
         if call is not previous_call:
             previous_call = call
-            position = 0
+            position = misses = 0
         head = _head_of(text)
         start = call.find(head, position, position + MAX_COPIED)
-        if start == _NONE and len(text) > MAX_COPIED:  # it would be lost otherwise
-            start = call.find(head)
+        would_be_lost = start == _NONE and len(text) > MAX_COPIED
+        if would_be_lost and misses < _FEW_CHANGES:
+            start = call.find(head, position)
+            if not call.startswith(text, start):
+                misses += 1  # each costs a search of the whole call
+                start = call.find(head)
         start = max(start, 0)  # -1 would be the position of the last byte
         if call.startswith(text, start):
             position = start + len(text)
