@@ -12,7 +12,7 @@ OWN_PROCESSES = {"cli", "lab", "proof", "workbench"}
 """No application imports these."""
 
 INTRUSIVE = re.compile(
-    r"sys\.(monitoring|meta_path|addaudithook|getrefcount|path\.(append|insert)|_\w+|set[a-z_]+)"
+    r"sys\.(monitoring|meta_path|lazy_modules|addaudithook|getrefcount|path\.(append|insert)|_\w+|set[a-z_]+)"
     r"|gc\.(freeze|disable|set_threshold|callbacks)|ctypes\.(pythonapi|CDLL)"
     r"|os\.(register_at_fork|chdir|umask)|atexit\.register|signal\.signal|resource\.setrlimit"
     r"|threading\.set\w+|sqlite3\.register_\w+|sqlalchemy\.event\.listen\w*"

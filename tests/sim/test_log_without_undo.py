@@ -4,8 +4,7 @@ import pytest
 
 from objects.machine.test_validates_first import declared
 from paxos.objects._machine.machine import Objects
-from paxos.proof.sim.log._downtime import Downtime
-from paxos.proof.sim.log.other_writes import OtherWrites
+from paxos.proof.sim.log import sharing
 from paxos.proof.sim.log.plan import LogSimOptions, draw_log_plan
 from paxos.proof.sim.log.sharing import has_downtime, has_extra_activities
 from paxos.proof.sim.outcome import simulate
@@ -17,12 +16,14 @@ OF_CLOCKS = {"elapse_at", "record_clocks"}
 def test_the_simulator_runs_every_command_that_validates_first(monkeypatch):
     names = declared(Objects.version)
     missing = {name for name in names if getattr(Objects, name).kind == "command"}
+    applied_call = sharing._applied_call
 
-    def record(_self, calls, _objects):
-        missing.difference_update(call.name for call in calls)
+    def record(command, outcome):
+        call = applied_call(command, outcome)
+        missing.discard(call.name)
+        return call
 
-    monkeypatch.setattr(OtherWrites, "applied", record)
-    monkeypatch.setattr(Downtime, "applied", record)
+    monkeypatch.setattr(sharing, "_applied_call", record)
     for seed in range(1000):
         plan = draw_log_plan(seed, LogSimOptions())
         # Clients that keep evicting each other's sessions get few commands through, and slowly.
