@@ -43,7 +43,13 @@ from paxos.state_machine._once.records import (
     RecordStep,
     encode_record,
 )
-from paxos.state_machine._once.trail import BlockReader, SealedBlock, Trail, _search_in_order
+from paxos.state_machine._once.trail import (
+    BLOCK_CHANGES,
+    BlockReader,
+    SealedBlock,
+    Trail,
+    _search_in_order,
+)
 from paxos.state_machine._operator.outline import outline_of
 from paxos.state_machine._replica.replica import Replica, executor_of, seal_trail
 from paxos.state_machine._tree.changes import SET
@@ -64,11 +70,11 @@ class Shop(TypedStateMachine):
 class Node:
     """A replica with a trail, and with one session, which is Ann's."""
 
-    def __init__(self):
+    def __init__(self, saved_below=0):
         self.replica = Replica(with_objects(Shop))
         self.entries = []
         self.blocks = []
-        executor_of(self.replica).keep_trail(Trail(self.blocks.append))
+        executor_of(self.replica).keep_trail(Trail(self.blocks.append, saved_below))
         objects = ActivateVersion(version_of(Objects.version, 1), 0)
         self.apply(StartRecords(), objects, switch_request(LEVEL_2))
         self.apply(OpenSession(0))
@@ -192,6 +198,20 @@ def test_the_values_of_a_bulk_write_are_not_copied():
     node.apply(put_many({f"k{n}": "v" * 500 + str(n) for n in range(100)}))
     seal_trail(node.replica)
     assert len(node.blocks[0].data) < 3000
+
+
+def test_many_changes_end_a_block_at_once():
+    node = Node()
+    node.apply(put_many(dict.fromkeys(range(BLOCK_CHANGES), 1)))
+    assert node.blocks[-1].end == len(node.entries)
+
+
+@pytest.mark.parametrize(("saved_below", "has_block"), [(3, True), (4, False)])
+def test_a_replay_encodes_only_blocks_with_unsaved_slots(saved_below, has_block):
+    node = Node(saved_below)
+    node.apply(put(0, 1))
+    assert seal_trail(node.replica) == 4
+    assert (node.block_of(3) is not None) == has_block
 
 
 class SearchedCall(bytes):

@@ -60,12 +60,14 @@ class TrailFiles:
         with suppress(StorageError), Directory(disk, self._path) as directory:
             matches = filter(None, map(_NAME.fullmatch, directory.names()))
             self._files = [range(int(match[1]), int(match[2])) for match in matches]
-        self._replayed_below = self._files[-1].stop if self._files else 0
+
+    @property
+    def saved_below(self) -> int:
+        """The slot after the last one that a file has."""
+        return self._files[-1].stop if self._files else 0
 
     def add(self, block: SealedBlock) -> None:
-        """Keep a block in memory, unless an earlier process has saved its slots."""
-        if block.end <= self._replayed_below:
-            return
+        """Keep a block in memory, until the next `save`."""
         self._unsaved.append(block)
         self._added_bytes += max(len(block.data), _MIN_BLOCK_BYTES)
         if self._added_bytes >= FILE_BYTES and self.on_full is not None:

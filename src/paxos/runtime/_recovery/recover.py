@@ -198,7 +198,7 @@ def _keep_trail(
     replica: Replica[StateMachine], store: LogStore, data_dir: Path, disk: Disk | None
 ) -> TrailFiles:
     files = TrailFiles(disk or real_disk(), data_dir, store.owner.incarnation)
-    executor_of(replica).keep_trail(Trail(files.add))
+    executor_of(replica).keep_trail(Trail(files.add, files.saved_below))
     return files
 
 

@@ -20,6 +20,9 @@ from paxos.state_machine._calls.sessions import CallerName, Outcome, SessionID, 
 BLOCK_ENTRIES: Final = 32
 """How many entries are encoded together. Until then, they stay in memory."""
 
+BLOCK_CHANGES: Final = 2048
+"""A block also ends after this many changes, because encoding it blocks the event loop."""
+
 MAX_COPIED: Final = 4096
 """A longer value is not kept unless its own command has it, as when a delayed job becomes ready."""
 
@@ -141,12 +144,14 @@ class NoObjects:
 class Trail:
     """Collects the trail of a replica. To keep that cheap, only bulk writes loop in Python."""
 
-    def __init__(self, on_block: Callable[[SealedBlock], None]) -> None:
+    def __init__(self, on_block: Callable[[SealedBlock], None], saved_below: int = 0) -> None:
+        """An earlier process has saved the slots below `saved_below`, so a replay skips them."""
         self.marks: list[int] = []
         """For each call, the number of the objects' latest change after it."""
 
         self.sealed_below = 0
         self._on_block = on_block
+        self._saved_below = saved_below
         self._entries: list[tuple[Sequence[bytes], list[Outcome], list[Any], int]] = []
         self._steps: dict[int, list[AppliedStep]] = {}
         self._timers: dict[int, FiredTimer] = {}
@@ -190,7 +195,8 @@ class Trail:
         """Note the next slot. There is an outcome for each call."""
         callers = [*map(sessions.callers.get, map(_session_of, outcomes))]
         self._entries.append((commands, outcomes, callers, sessions.unix_time))
-        if len(self._entries) == BLOCK_ENTRIES:
+        changes = self._source.last - self._last_change
+        if len(self._entries) == BLOCK_ENTRIES or changes >= BLOCK_CHANGES:
             self.seal()
 
     def seal(self) -> None:
@@ -199,7 +205,8 @@ class Trail:
             return
         first = self.sealed_below
         self.sealed_below += len(self._entries)
-        self._on_block(SealedBlock(first, self.sealed_below, msgpack.encode(self._block())))
+        if self.sealed_below > self._saved_below:
+            self._on_block(SealedBlock(first, self.sealed_below, msgpack.encode(self._block())))
         self._last_change = self._source.last
         for collected in self._entries, self.marks, self._steps, self._timers, self._trimmed:
             collected.clear()
