@@ -82,9 +82,10 @@ async def upgrade_without_c(log: LogLoopback) -> None:
                 await until(lambda: all(it.server._service.is_connected("D") for it in (a, b, c)))
                 members = [Member(name, "", str(at)) for name, at in addresses.items()]
                 await change_members(a.client, members)
+                # The newest version waits for the switch of formats, which waits for C.
+                await until(lambda: version_in(c) == version_in(d) == Objects.version)
                 await until_all_have_one_state([a, b, c, d])
                 for node in c, d:
-                    assert version_in(node) == Objects.version
                     stock = await node.dict[str, int]("stock").copy(stale=True)
                     assert stock == {"bolt": 2, "nut": 4}
 

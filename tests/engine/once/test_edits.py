@@ -76,7 +76,9 @@ EDITS = {
     "an attribute to float": one_way(("sold: int", "sold: float"), says="`sold: float` in Shop"),
     "str to int": Edit([("item: str", "item: int")], REFUSED, says="incompatible"),
     "allow None": one_way(
-        ("item: str", "item: str | None"), ('"tea"', "None"), says="`item: str | None` in Order"
+        ("item: str", "item: str | None"),
+        ('item="tea"', "item=None"),
+        says="`item: str | None` in Order",
     ),
     "allow None, and store none": Edit([("item: str", "item: str | None")], is_one_way=True),
     "widen an item": one_way(
