@@ -9,6 +9,7 @@ from paxos._engine.access.connection_limit import TOO_MANY
 from paxos._engine.client.operations import Priority
 from paxos._wire import rpc
 from paxos._wire.handshakes import LogClientHandshake
+from paxos._wire.protocol import Refused
 from paxos._wire.rpc import Identify
 from paxos.errors import FaultError
 from paxos.runtime._sockets import listen, protocol
@@ -37,7 +38,7 @@ async def test_a_full_node_refuses_a_long_poll_and_keeps_an_active_client(log_of
         ) as waiter:
             assert isinstance(await waiter.hear(), rpc.Identified)
             assert await waiter.hear() == rpc.Overloaded(1)
-            assert await waiter.hear() == protocol.Refused(TOO_MANY)
+            assert await waiter.hear() == Refused(TOO_MANY)
         active.writer.write(status)
         assert isinstance(await active.hear(), rpc.LogStatus)
 
@@ -59,7 +60,7 @@ async def test_a_renewal_gets_into_a_node_whose_clients_are_all_working(log_of_o
                 with pytest.raises(FaultError):
                     await holder.call(Ledger.add.call("coffee"), timeout=0.3)
                 await holder.submit(Ledger.add.call("tea").payload, TOO_LONG, Priority.RENEWAL)
-                assert await other.hear() == protocol.Refused(TOO_MANY)
+                assert await other.hear() == Refused(TOO_MANY)
 
 
 @pytest.fixture

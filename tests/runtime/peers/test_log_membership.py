@@ -21,6 +21,7 @@ from paxos._wire.handshakes import (
     SharedSettings,
 )
 from paxos._wire.peers import LevelReport
+from paxos._wire.protocol import Refused
 from paxos.heartbeat import Heartbeats, Timing
 from paxos.log.entries import Configuration, Member
 from paxos.log.events import ChangeMembers
@@ -467,7 +468,7 @@ async def test_a_peer_with_other_limits_is_refused_with_the_difference(
         log_of_three.speaking("A", protocol.encode(handshake)) as speaker,
     ):
         refused = await speaker.hear()
-        assert isinstance(refused, protocol.Refused)
+        assert isinstance(refused, Refused)
         assert refused.reason.startswith(f"the settings of B and A differ: {why}")
 
 

@@ -15,7 +15,7 @@ from paxos._wire.handshakes import (
     PeerHandshake,
     SharedSettings,
 )
-from paxos._wire.protocol import PROTOCOL
+from paxos._wire.protocol import PROTOCOL, Refused
 from paxos.codec import MalformedError
 from paxos.codec._log import Encoder
 from paxos.log.messages import Learn
@@ -80,7 +80,7 @@ async def test_a_protocol_violation_closes_the_connection(
     log_of_one: LogLoopback, said: bytes
 ) -> None:
     async with log_of_one.serve("A") as server, log_of_one.speaking("A", said) as speaker:
-        assert isinstance(await speaker.hear(), protocol.Refused)
+        assert isinstance(await speaker.hear(), Refused)
         assert await speaker.is_hung_up_on()
         assert server.status().node_id == "A"
 

@@ -8,6 +8,7 @@ from contextlib import suppress
 
 import pytest
 
+from paxos._wire.protocol import Refused
 from paxos.runtime import TLS, serve_log
 from paxos.runtime._config.cluster_file import HTTP
 from paxos.runtime._sockets import decision_protocol, protocol
@@ -95,7 +96,7 @@ async def test_a_tls_client_at_a_node_without_tls_is_named_in_the_log(
 ) -> None:
     async with log_of_one.serve("A"):
         reply = decision_protocol.decode_reply((await answer_to(TLS_CLIENT, log_of_one))[5:])
-    assert isinstance(reply, protocol.Refused)
+    assert isinstance(reply, Refused)
     assert reply.reason == (
         "received a TLS handshake, but this node does not use TLS: use a secret or [tls] "
         "everywhere or nowhere"
